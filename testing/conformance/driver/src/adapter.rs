@@ -14,6 +14,7 @@ use tokio::process::{Child, ChildStdin, Command};
 use tokio::sync::oneshot;
 
 use crate::scenario::Happening;
+use crate::scope::Scope;
 
 const END_MAX: Duration = Duration::from_secs(10);
 const ABANDON_MAX: Duration = Duration::from_secs(2);
@@ -23,6 +24,7 @@ const ABANDON_MAX: Duration = Duration::from_secs(2);
 pub struct Language {
     pub name: String,
     pub command: Vec<String>,
+    pub scope: Scope,
 }
 
 impl Language {
@@ -33,7 +35,15 @@ impl Language {
         if name.is_empty() || command.is_empty() {
             return Err("expected NAME=COMMAND".into());
         }
-        Ok(Self { name: name.to_owned(), command })
+        Ok(Self { name: name.to_owned(), command, scope: Scope::default() })
+    }
+
+    /// Returns the actor `folkmoot-conformance-<name>` in the directory of the current executable.
+    pub fn built_in(name: &str) -> Result<Self, String> {
+        let here = std::env::current_exe().map_err(|error| error.to_string())?;
+        let program = here.with_file_name(format!("folkmoot-conformance-{name}"));
+        let command = vec![program.to_string_lossy().into_owned()];
+        Ok(Self { name: name.to_owned(), command, scope: Scope::default() })
     }
 }
 

@@ -8,6 +8,7 @@ mod control;
 mod pattern;
 mod scenario;
 mod scenario_run;
+mod scope;
 mod series;
 
 use std::io::Write as _;
@@ -31,7 +32,7 @@ const REASON_MAX: usize = 4000;
 #[derive(Parser)]
 #[command(version, about = "Run the conformance scenarios with the SDKs as actors")]
 struct Flags {
-    /// Directory with schema.yaml, scenarios/ and must-fail/.
+    /// Directory with schema.yaml, scopes.yaml, scenarios/ and must-fail/.
     #[arg(long, default_value = "testing/conformance")]
     folder: PathBuf,
     /// Language and command of its actors, e.g. python="python3 conformance/actor.py"; may be repeated,
@@ -115,6 +116,12 @@ async fn run(flags: &Flags) -> Result<bool, String> {
     let schema = scenario::schema(&flags.folder.join("schema.yaml"))?;
     let mut scenarios = scenario::load(&flags.folder.join("scenarios"), &schema)?;
     scenarios.extend(scenario::load(&flags.folder.join("must-fail"), &schema)?);
+    let scopes = scope::load(&flags.folder.join("scopes.yaml"), &scenarios)?;
+    let mut adapters = flags.adapter.clone();
+    for language in &mut adapters {
+        language.scope = scopes.get(&language.name).cloned().unwrap_or_default();
+    }
+
     let wanted = |scenario: &Scenario| {
         flags.filter.is_empty() || flags.filter.iter().any(|part| scenario.id.contains(part))
     };
@@ -126,29 +133,29 @@ async fn run(flags: &Flags) -> Result<bool, String> {
     let about = testd.request("GET", "/", &serde_json::Map::new()).await?;
     let foreign = match &flags.foreign {
         Some(foreign) => foreign.clone(),
-        None => Language { name: "etcdctl".into(), command: vec![beside("folkmoot-conformance-etcdctl")?] },
-    };
-    // Only the seed and the id select the language, so that a new scenario does not change that of the others.
-    let selected = |scenario: &Scenario| {
-        let sum: usize = scenario.id.bytes().map(usize::from).sum();
-        flags.seed.map(|seed| &flags.adapter[seed.wrapping_add(sum) % flags.adapter.len()])
+        None => Language::built_in("etcdctl")?,
     };
     let mut lines: Vec<(String, Option<String>, Value)> = Vec::new();
     let mut failed = 0;
     let all = (0..flags.times).flat_map(|_| &scenarios);
     let mut playing = futures_util::stream::iter(all)
         .map(|scenario| {
-            let selected = selected(scenario);
-            let tested = selected.map_or_else(|| flags.adapter.clone(), |language| vec![language.clone()]);
+            let selected = scope::select(&adapters, &scenario.id, flags.seed);
             let testd = &testd;
-            let languages = ActorLanguages { tested, foreign: foreign.clone() };
+            let foreign = foreign.clone();
             async move {
                 let begun = Instant::now();
-                let result = invert_if_expected_to_fail(
-                    scenario,
-                    play(testd, &languages, scenario, flags.cancels).await,
-                );
-                (scenario, selected.map_or("", |language| &language.name), result, begun.elapsed())
+                let tested = match selected {
+                    Ok(tested) => tested,
+                    Err(reason) => {
+                        return (scenario, String::new(), Verdict::Skipped(reason), begun.elapsed());
+                    }
+                };
+                let shown = if flags.seed.is_some() { tested[0].name.clone() } else { String::new() };
+
+                let languages = ActorLanguages { tested, foreign };
+                let result = play(testd, &languages, scenario, flags.cancels).await;
+                (scenario, shown, invert_if_expected_to_fail(scenario, result), begun.elapsed())
             }
         })
         .buffer_unordered(flags.jobs.max(1));
@@ -197,12 +204,6 @@ fn short(why: &str) -> String {
         Some((end, _)) => format!("{}… ({} bytes)", &why[..end], why.len()),
         None => why.to_owned(),
     }
-}
-
-/// Returns the path of a program in the directory of the current executable.
-fn beside(name: &str) -> Result<String, String> {
-    let here = std::env::current_exe().map_err(|error| error.to_string())?;
-    Ok(here.with_file_name(name).to_string_lossy().into_owned())
 }
 
 fn say(line: &str) {

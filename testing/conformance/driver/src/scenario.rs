@@ -147,7 +147,7 @@ impl Scenario {
 }
 
 /// Parses YAML 1.2, in which `no`, `on` and `y` are strings.
-fn read_yaml(text: &str) -> Result<Value, serde_saphyr::Error> {
+pub fn read_yaml(text: &str) -> Result<Value, serde_saphyr::Error> {
     serde_saphyr::from_str_with_options(text, serde_saphyr::options! { strict_booleans: true })
 }
 

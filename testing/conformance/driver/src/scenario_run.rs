@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, FutureExt as _, try_join_all};
 use parking_lot::Mutex;
 use serde_json::{Map, Value, json};
+use tokio::sync::OnceCell;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
@@ -38,14 +39,42 @@ pub type Outcome = Result<Value, Value>;
 /// A step that was started with `async`.
 struct BackgroundStep {
     task: JoinHandle<Result<Outcome, String>>,
-    /// Actor and id of the call, if it can be cancelled.
-    cancel: Option<(String, u64)>,
+    /// Process and id of the call, if it can be cancelled.
+    cancel: Option<(Arc<Adapter>, u64)>,
 }
 
 struct Actor {
-    adapter: Adapter,
+    adapter: Arc<Adapter>,
+    /// Operations that the actor's SDK leaves to other tools.
+    delegated: Vec<String>,
+    /// The Rust process that executes the delegated operations. The first of them starts it.
+    delegate: OnceCell<Arc<Adapter>>,
+    /// The actor's `endpoints` and `tls`. The delegate uses them too, so that the same faults apply to it.
+    connection: Map<String, Value>,
     /// Whether the scenario has killed the process.
     gone: Mutex<bool>,
+}
+
+impl Actor {
+    /// Returns the process that executes an operation.
+    async fn adapter_for(&self, op: &str) -> Result<&Arc<Adapter>, String> {
+        if !self.delegated.iter().any(|delegated| delegated == op) {
+            return Ok(&self.adapter);
+        }
+        self.delegate.get_or_try_init(|| self.start_delegate()).await
+    }
+
+    async fn start_delegate(&self) -> Result<Arc<Adapter>, String> {
+        let delegate = Adapter::start(&Language::built_in("rust")?)?;
+        let mut args = self.connection.clone();
+        // The store may be unreachable at this step.
+        args.insert("lazy".into(), json!(true));
+
+        let hello = tokio::time::timeout(START_MAX, perform(&delegate, "hello", &args, None));
+        let hello = hello.await.map_err(|_| "no response to the delegate's hello")??;
+        hello.map_err(|error| format!("the delegate's hello failed: {error}"))?;
+        Ok(Arc::new(delegate))
+    }
 }
 
 /// The programs used to run a scenario's actors.
@@ -126,7 +155,7 @@ impl ScenarioRun {
             let foreign = args.remove("foreign").is_some_and(|foreign| foreign == json!(true));
             let language = if foreign { Some(&languages.foreign) } else { turns.next() };
             let language = language.ok_or("no language given")?;
-            let adapter = Adapter::start(language)?;
+            let adapter = Arc::new(Adapter::start(language)?);
             let late = args.remove("late").is_some_and(|late| late == json!(true));
             args.insert("endpoints".into(), ways["endpoints"].clone());
             args.insert("tls".into(), ways["tls"].clone());
@@ -144,7 +173,14 @@ impl ScenarioRun {
                     }
                 }
             }
-            self.actors.insert(name.clone(), Actor { adapter, gone: Mutex::new(false) });
+            let actor = Actor {
+                adapter,
+                delegated: language.scope.delegated.clone(),
+                delegate: OnceCell::new(),
+                connection: ways.as_object().cloned().unwrap_or_default(),
+                gone: Mutex::new(false),
+            };
+            self.actors.insert(name.clone(), actor);
         }
         Ok(None)
     }
@@ -153,6 +189,9 @@ impl ScenarioRun {
     async fn tear_down(&self, scenario: &Scenario) -> Result<(), String> {
         self.ctl("heal", &Map::new()).await?;
         for (name, actor) in &self.actors {
+            if let Some(delegate) = actor.delegate.get() {
+                delegate.end().await.map_err(|why| format!("delegate of {name}: {why}"))?;
+            }
             if *actor.gone.lock() {
                 continue;
             }
@@ -206,17 +245,18 @@ impl ScenarioRun {
                 let args = self.resolve(args)?;
                 let save = expectation.save.clone();
                 let name = save.clone().ok_or("an async step requires save")?;
-                let (id, answered) = self.actor(actor)?.adapter.begin(op, &args, save.as_deref()).await?;
+                let adapter = self.actor(actor)?.adapter_for(op).await?;
+                let (id, answered) = adapter.begin(op, &args, save.as_deref()).await?;
                 let op = op.clone();
                 let task = tokio::spawn(async move { read(&op, answered.await.ok()) });
                 self.background
                     .lock()
-                    .insert(name, BackgroundStep { task, cancel: Some((actor.clone(), id)) });
+                    .insert(name, BackgroundStep { task, cancel: Some((adapter.clone(), id)) });
                 Ok(())
             }
             Step::Op { actor, op, args, eventually, expectation, .. } => {
                 let args = self.resolve(args)?;
-                let adapter = &self.actor(actor)?.adapter;
+                let adapter = self.actor(actor)?.adapter_for(op).await?;
                 let Some(wanted) = eventually else {
                     let call = perform(adapter, op, &args, expectation.save.as_deref());
                     let start_max = (op == "hello").then_some(START_MAX.as_secs_f64());
@@ -299,10 +339,10 @@ impl ScenarioRun {
             Step::Cancel { cancel } => {
                 let begun = self.background.lock().remove(cancel);
                 let begun = begun.ok_or_else(|| format!("unknown async step {cancel}"))?;
-                let Some((actor, id)) = begun.cancel else {
+                let Some((adapter, id)) = begun.cancel else {
                     return Err(format!("{cancel} cannot be cancelled"));
                 };
-                self.actor(&actor)?.adapter.cancel(id).await?;
+                adapter.cancel(id).await?;
                 let ended = tokio::time::timeout(Duration::from_secs_f64(WITHIN), begun.task).await;
                 ended.map(drop).map_err(|_| format!("{cancel} did not end after it was cancelled"))
             }

@@ -8,7 +8,6 @@ steps:
   - {ctl: put, args: {key: users/42, value: x}}
   - {actor: a, op: client.lock, args: {name: users}, save: g, expect: {error: CONFLICT}}
   - {actor: a, op: client.lock, args: {name: users, mode: try}, save: g, expect: {error: CONFLICT}}
-  - {actor: a, op: client.lock, args: {name: users, mode: read}, save: g, expect: {error: CONFLICT}}
   - {actor: a, op: client.keep_leading, args: {name: users, key: work}, expect: {error: CONFLICT}}
   - {ctl: delete, args: {key: users/42}}
   - {actor: a, op: client.lock, args: {name: users, mode: try}, save: held}

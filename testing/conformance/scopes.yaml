@@ -1,0 +1,30 @@
+# The SDKs that offer only a part of the contract. A scenario that is not excluded here must pass.
+go:
+  # These operations prepare or inspect the store. The Rust actor executes them for a Go actor.
+  delegated:
+    - client.configs
+    - client.locks
+    - config.abort
+    - config.diff
+    - config.get
+    - config.history
+    - config.promote
+    - config.publish
+    - config.readers
+    - config.rollback
+    - config.set_schema
+    - config.wait
+  # By id, or by folder.
+  excluded:
+    barrier/: &barriers barriers and queues are left to etcd's client
+    queue/: *barriers
+    cancel/barriers-and-queues: *barriers
+    stm/: &stm optimistic transactions are left to etcd's client
+    cancel/views-and-transactions: *stm
+    rwlock/: &shared the SDK has no read-write locks and no semaphores
+    semaphore/: *shared
+    cancel/shared-locks: *shared
+    config/a-release-is-checked-and-rolled-back: &publishing publishing is left to the command line
+    config/a-wait-needs-a-reader: *publishing
+    config/an-invalid-publication-is-rejected: *publishing
+    config/two-writers-do-not-overwrite-each-other: *publishing
