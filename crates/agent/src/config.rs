@@ -70,7 +70,8 @@ pub struct Config {
     http_key_file: Option<PathBuf>,
     /// File with one token per line, followed by its scopes
     ///
-    /// The scopes are read, read:KEY_PREFIX, write:KEY_PREFIX, session, register:SERVICE_PREFIX and node:NAME_PREFIX.
+    /// The scopes are read, read:KEY_PREFIX, write:KEY_PREFIX, session, leave, register:SERVICE_PREFIX and
+    /// node:NAME_PREFIX.
     ///
     /// A change of the file applies after about two seconds, without a signal.
     #[arg(long, help_heading = "HTTP", value_name = "FILE")]
@@ -90,6 +91,9 @@ pub struct Config {
     /// they have the parameter stale.
     #[arg(long, help_heading = "HTTP")]
     pub kv_writes: bool,
+    /// Whether a request may end the agent. Only an agent with its own process allows it.
+    #[arg(skip)]
+    pub may_leave: bool,
     /// Add each instance's weight as a tag for Traefik, which ignores weights otherwise
     #[arg(long, help_heading = "HTTP")]
     pub(crate) traefik_weight_tags: bool,

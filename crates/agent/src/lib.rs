@@ -114,6 +114,7 @@ impl Agent {
         tasks.spawn(api.local.clone().report_unpublished());
         tasks.spawn(api.local.clone().report_node());
         tasks.spawn(api.clone().maintain_sessions());
+        tasks.spawn(api.clone().leave_on_request());
         if let Some(token_file) = &api.access.token_file {
             tasks.spawn(token_file.clone().follow());
         }
@@ -140,9 +141,15 @@ impl Agent {
         self.api.reload()
     }
 
-    /// Waits until a part of the agent has panicked. The process should then exit instead of serving a frozen view.
-    pub async fn failed(&mut self) {
-        self.tasks.join_next().await;
+    /// Waits until the agent has left on request, or has failed. The process should then exit.
+    ///
+    /// # Errors
+    /// A part of the agent has panicked, so its view may be frozen.
+    pub async fn ended(&mut self) -> Result<()> {
+        match self.tasks.join_next().await {
+            Some(Ok(())) if self.api.local.has_left() => Ok(()),
+            _ => Err(Error::internal("a part of the agent failed")),
+        }
     }
 
     /// Closes the listeners and saves the views. The registered instances stay until their lease expires.

@@ -116,7 +116,8 @@ impl AgentArgs {
     }
 }
 
-async fn run_until_stopped(config: Config, connect: &ConnectOptions) -> Result<()> {
+async fn run_until_stopped(mut config: Config, connect: &ConnectOptions) -> Result<()> {
+    config.may_leave = true;
     let mut stop_requests = StopRequests::listen()?;
     let mut reloads = signal(SignalKind::hangup())?;
     let mut agent = start(config, connect.lazy()?)?;
@@ -124,7 +125,7 @@ async fn run_until_stopped(config: Config, connect: &ConnectOptions) -> Result<(
     loop {
         tokio::select! {
             () = stop_requests.next() => break,
-            () = agent.failed() => return Err(Failure::new("a part of the agent failed")),
+            outcome = agent.ended() => break outcome?,
             _ = reloads.recv() => match agent.reload() {
                 Ok(()) => tracing::info!("reloaded the service files and the tokens"),
                 Err(error) => tracing::error!(%error, "reload failed, the invalid tokens or services were not applied"),

@@ -205,7 +205,7 @@ ODD_REQUESTS = {
     "the method HEAD": ["HEAD catalog/services"],
     "filter or node-meta": ["GET health/service/NAME?filter=Service.Port==1", "GET catalog/services?node-meta=a:b"],
     "without --kv-writes": ["DELETE kv/none", "GET session/list"],
-    "another endpoint": ["GET event/list", "GET operator/raft/configuration"],
+    "another endpoint": ["GET event/list", "GET operator/autopilot/configuration"],
 }
 ODDITIES = [(situation, one) for situation, all in (ODD_FIELDS | ODD_REQUESTS).items() for one in all]
 

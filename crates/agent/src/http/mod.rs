@@ -6,8 +6,10 @@ mod bodies;
 mod fresh;
 mod keys;
 mod kv;
+mod leave;
 mod nodes;
 mod on_demand;
+mod operator;
 mod query;
 mod render;
 mod rows;
@@ -89,6 +91,8 @@ pub struct Api {
     consistent_reads: Turns,
     changes: Turns,
     catalog_changes: Turns,
+    surveys: Turns,
+    departure: leave::Departure,
 }
 
 fn respond(status: StatusCode, content_type: &'static str, body: impl Into<Bytes>) -> Response {
@@ -153,6 +157,9 @@ fn is_read_only(path: &[&str]) -> bool {
             | ["v1", "health", "service" | "checks" | "state" | "node", ..]
             | ["v1", "agent", "self" | "services" | "service" | "checks" | "members" | "health", ..]
             | ["v1", "status", "leader" | "peers"]
+            | ["v1", "agent", "metrics"]
+            | ["v1", "operator", "raft", "configuration"]
+            | ["v1", "operator", "autopilot", "health"]
             | ["v1", "coordinate", "nodes" | "node" | "datacenters", ..]
     )
 }
@@ -162,7 +169,7 @@ fn is_write(path: &[&str]) -> bool {
     matches!(
         path,
         ["v1", "agent", "check", ..]
-            | ["v1", "agent", "maintenance" | "reload"]
+            | ["v1", "agent", "maintenance" | "reload" | "leave"]
             | ["v1", "catalog", "register" | "deregister"]
             | ["v1", "agent", "service", "register" | "deregister" | "maintenance", ..]
     )
@@ -214,6 +221,7 @@ fn unknown(path: &[&str]) -> Error {
     let text = match path {
         ["v1", "acl", ..] | ["v1", "agent", "token", ..] => "the ACL API is left out, use --http-token-file",
         ["v1", "query", ..] => "prepared queries are left out, use health/service with a filter",
+        ["v1", "agent", "metrics"] => "metrics in JSON are left out, add ?format=prometheus",
         ["v1", "event", ..] => "events are left out, write a key and watch it",
         ["v1", "connect" | "config" | "discovery-chain", ..]
         | ["v1", "agent" | "catalog" | "health", "connect" | "ingress" | "gateway-services", ..] => {
@@ -281,6 +289,8 @@ impl Api {
             consistent_reads: Turns::new(CONSISTENT_READS),
             changes: Turns::new(CHANGES),
             catalog_changes: Turns::new(CATALOG_CHANGES),
+            surveys: Turns::new(operator::SURVEYS),
+            departure: leave::Departure::default(),
         })
     }
 
@@ -468,6 +478,8 @@ impl Api {
                 return Ok(document(&json!([]), account));
             }
             ["v1", "agent", "members"] => {}
+            ["v1", "agent", "metrics"] if params.get("format") == Some("prometheus") => {}
+            ["v1", "agent", "metrics"] => return Err(unknown(path)),
             ["v1", "coordinate", "datacenters"] => {
                 let area = |namespace: &Arc<Namespace>| json!({"Datacenter": namespace.name, "AreaID": "wan", "Coordinates": []});
                 return Ok(document(&self.catalog.namespaces().iter().map(area).collect(), account));
@@ -491,7 +503,11 @@ impl Api {
         let node =
             |parts, part| name(parts).map(|name| (Format::Node(name.to_ascii_lowercase(), part), None));
         let (format, service) = match path {
-            ["metrics"] => {
+            ["v1", "operator", "raft", "configuration"] => {
+                return Box::pin(self.raft_configuration(account)).await;
+            }
+            ["v1", "operator", "autopilot", "health"] => return Box::pin(self.store_health(account)).await,
+            ["metrics"] | ["v1", "agent", "metrics"] => {
                 let page = account.charged(metrics::render(&self.catalog).into());
                 return Ok(respond(StatusCode::OK, METRICS_TEXT, page));
             }
@@ -627,6 +643,11 @@ impl Api {
         scopes: Arc<Scopes>,
         owner: Owner,
     ) -> Result<()> {
+        if path == "leave" {
+            return self.request_leave(&scopes).await;
+        }
+        self.require_presence()?;
+
         let service = match path.splitn(3, '/').collect::<Vec<_>>()[..] {
             ["check", "pass" | "warn" | "fail" | "update", _] => {
                 return self.put(&path, &params, &body, &scopes, owner).await;

@@ -16,6 +16,7 @@ pub struct Scopes {
     /// Prefixes of the keys that may be written.
     write: Vec<String>,
     may_use_sessions: bool,
+    may_leave: bool,
 }
 
 /// Parses the prefix of a scope. `*` becomes the empty prefix, which matches every name.
@@ -37,6 +38,7 @@ impl Scopes {
             node: vec![String::new()],
             write: vec![String::new()],
             may_use_sessions: true,
+            may_leave: true,
         }
     }
 
@@ -47,6 +49,7 @@ impl Scopes {
             match word.split_once(':') {
                 None if word == "read" => scopes.read.push(String::new()),
                 None if word == "session" => scopes.may_use_sessions = true,
+                None if word == "leave" => scopes.may_leave = true,
                 Some(("read", prefix)) => scopes.read.push(parse_prefix(prefix)?),
                 Some(("register", prefix)) => scopes.register.push(parse_prefix(prefix)?),
                 Some(("node", prefix)) => scopes.node.push(parse_prefix(prefix)?.to_ascii_lowercase()),
@@ -84,6 +87,13 @@ impl Scopes {
     pub fn require_session(&self) -> Result<()> {
         if !self.may_use_sessions {
             return Err(Error::forbidden("permission denied, the token lacks scope=session"));
+        }
+        Ok(())
+    }
+
+    pub fn require_leave(&self) -> Result<()> {
+        if !self.may_leave {
+            return Err(Error::forbidden("permission denied, the token lacks scope=leave"));
         }
         Ok(())
     }

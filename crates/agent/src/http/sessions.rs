@@ -209,7 +209,10 @@ impl Api {
 
         let caller = store.caller(account.owner(), SUBJECT);
         let answer = match path {
-            ["create"] => json!({"ID": self.create_session(store, &caller, body, account.owner()).await?}),
+            ["create"] => {
+                self.require_presence()?;
+                json!({"ID": self.create_session(store, &caller, body, account.owner()).await?})
+            }
             ["destroy", id] => {
                 store.destroy_session(&caller, &parse_id(id)?).await?;
                 json!(true)

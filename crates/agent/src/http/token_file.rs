@@ -209,7 +209,7 @@ impl Listing {
 
         let owner = hash.first_chunk().map(|start| Owner::Token(u32::from_be_bytes(*start)));
         let scopes = Scopes::parse(owner, words)
-            .ok_or("expected the scopes read, session, read:PREFIX, register:PREFIX, write:PREFIX or node:PREFIX, where * is any prefix")?;
+            .ok_or("expected the scopes read, session, leave, read:PREFIX, register:PREFIX, write:PREFIX or node:PREFIX, where * is any prefix")?;
         self.valid.insert(hash, Arc::new(scopes));
         Ok(())
     }

@@ -10,6 +10,7 @@ mod changes;
 mod contact;
 pub mod history;
 pub mod layout;
+mod leave;
 mod live;
 pub mod operations;
 mod plan;

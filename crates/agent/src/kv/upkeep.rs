@@ -65,7 +65,7 @@ impl Store {
         !matches!(self.local.check_status(check), Some(Health::Up | Health::Degraded))
     }
 
-    fn own_caller(&self) -> Caller {
+    pub(super) fn own_caller(&self) -> Caller {
         self.caller(Owner::Service(String::new()), "")
     }
 

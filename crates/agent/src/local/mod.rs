@@ -2,12 +2,14 @@
 
 mod directory;
 mod files;
+mod leave;
 mod node;
 mod reports;
 mod table;
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use folkmoot_client::recipes::registry::{Health, Instance, REASON_INTERVAL, RegistrationGroup};
@@ -60,6 +62,7 @@ pub struct LocalServices {
     group: Option<RegistrationGroup>,
     /// Writes the record of the node. It has its own lease, so that a lack of rights affects no instance.
     node_group: Option<RegistrationGroup>,
+    has_left: AtomicBool,
     is_announced: watch::Sender<bool>,
     /// Keeps an older read of the files from being applied after a newer one.
     reloads: Mutex<()>,
@@ -108,6 +111,7 @@ impl LocalServices {
             lanes: Lanes::new(config.budget().probes),
             group,
             node_group,
+            has_left: AtomicBool::new(false),
             is_announced: watch::Sender::new(false),
             reloads: Mutex::default(),
             namespace,
@@ -428,7 +432,7 @@ impl LocalServices {
             _ => None,
         };
         let put = match (&self.group, after) {
-            (Some(group), Some(instance)) => Some(group.put(instance)),
+            (Some(group), Some(instance)) if !self.has_left() => Some(group.put(instance)),
             _ => None,
         };
 

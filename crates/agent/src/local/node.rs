@@ -114,7 +114,8 @@ impl LocalServices {
         self: &Arc<Self>,
         table: &Table,
     ) -> impl Future<Output = folkmoot_client::Result<()>> + use<> {
-        let put = self.node_group.as_ref().map(|group| group.put(table.node.record()));
+        let group = self.node_group.as_ref().filter(|_| !self.has_left());
+        let put = group.map(|group| group.put(table.node.record()));
         let this = self.clone();
         async move {
             let Some((put, nodes)) = put.zip(this.namespace.nodes.as_ref()) else { return Ok(()) };
