@@ -501,11 +501,12 @@ fn documents(instances: &[Instance]) -> Value {
 }
 
 async fn note_no_services(context: &Context, namespace: &str) -> Result<()> {
-    note_empty(
-        &format!("no services in {namespace:?}"),
-        "namespaces",
-        context.store().await?.folders("services/").await,
-    );
+    let mut namespaces = context.store().await?.folders("services/").await;
+    if let Ok(names) = &mut namespaces {
+        // These hold the records of agents, and no services.
+        names.retain(|name| !name.ends_with(".nodes"));
+    }
+    note_empty(&format!("no services in {namespace:?}"), "namespaces", namespaces);
     Ok(())
 }
 
