@@ -132,18 +132,42 @@ def test_nodes_are_served_and_maintenance_is_kept_during_an_outage(stage):
     until(lambda: health_for_sdks(stage, "web/web@n1") == "MAINTENANCE")
 
 
-def test_an_agent_without_the_right_to_nodes_goes_on_and_reports_it(stage):
+def use_a_role_without_nodes(stage, *grants):
     for command in [
         "user add root:secret",
         "user grant-role root root",
         "role add agent",
         "role permit agent --register default",
+        *grants,
         "user add agent:secret",
         "user grant-role agent agent",
         "auth enable",
     ]:
         stage.cli(*command.split())
     stage.client.append("--user=agent:secret")
+
+
+@pytest.mark.parametrize("flags", [[], ["--on-demand"]])
+def test_cached_nodes_are_forgotten_with_the_right_to_read_them(stage, flags):
+    record = json.dumps({"Addr": "10.0.0.9", "Metadata": {"node": "db"}})
+    stage.cli("put", "services/default.nodes/db/catalog", record)
+    use_a_role_without_nodes(stage, "role permit agent --discover default.nodes")
+    stage.start_agent(*flags)
+    until(lambda: "10.0.0.9" in stage.dig("db.node.folkmoot"))
+    stage.stop_agent()
+    stage.start_agent(*flags)
+
+    # The change shows that the watch runs when the right is revoked.
+    stage.client[-1] = "--user=root:secret"
+    stage.cli("put", "services/default.nodes/db/catalog", record.replace("10.0.0.9", "10.0.0.8"))
+    until(lambda: "10.0.0.8" in stage.dig("db.node.folkmoot"))
+    stage.cli("role", "revoke-permission", "agent", "services/default.nodes/", "--prefix")
+    stage.cli("delete", "services/default.nodes/db/catalog")
+    until(lambda: "SERVFAIL" in stage.dig("db.node.folkmoot"))
+
+
+def test_an_agent_without_the_right_to_nodes_goes_on_and_reports_it(stage):
+    use_a_role_without_nodes(stage)
     stage.start_agent()
 
     stage.register(Name="web", Port=80)
@@ -153,6 +177,59 @@ def test_an_agent_without_the_right_to_nodes_goes_on_and_reports_it(stage):
     assert stage.api("/v1/catalog/register", outside("db")).status == 403
     until(lambda: stage.metric("node_unpublished_since_seconds"))
     until(lambda: "--register default.nodes" in stage.log("agent"))
+
+    stage.client[-1] = "--user=root:secret"
+    _, port = start_second_agent(stage)
+    for action in ["register", "deregister"]:
+        assert request(port, f"/v1/catalog/{action}", outside("n1")).status == 409
+
+
+def test_maintenance_is_saved_for_an_older_agent_and_outlasts_a_damaged_file(stage):
+    folder = stage.folder / "agent.folkmoot"
+
+    def saved_maintenance():
+        return [json.loads(file.read_text())[2] for file in folder.glob("services-1/*.json")]
+
+    stage.start_agent()
+    stage.register(Name="web", Port=80)
+    stage.register(Name="own", Port=80)
+    put(stage, "agent/service/maintenance/own?enable=true")
+    put(stage, "agent/maintenance?enable=true")
+    stage.register(Name="late", Port=80)
+    kill(stage.agent)
+    assert saved_maintenance() == [True] * 3
+
+    [file] = folder.glob("node-1/*.json")
+    file.write_text("{")
+    stage.start_agent()
+    assert "damaged file" in stage.api("/v1/agent/checks").body["_node_maintenance"]["Notes"]
+    until(lambda: "node starts in maintenance" in stage.log("agent"))
+
+    put(stage, "agent/maintenance?enable=false")
+    assert list(stage.api("/v1/agent/checks").body) == ["_service_maintenance:own"]
+    assert saved_maintenance().count(True) == 1
+
+
+@both_stores
+def test_an_outside_node_is_restored_from_its_instances(stage):
+    stage.start_agent()
+    key = "services/default.nodes/db/catalog"
+    without_list = json.dumps({"Addr": "10.0.0.9", "Metadata": {"node": "DB"}})
+    for damage in [("put", key, "junk"), ("put", key, without_list), ("delete", key)]:
+        for instance in ["a", "b/c"]:
+            put(stage, "catalog/register", outside("DB", Service={"ID": instance, "Service": "pg"}))
+
+        for action, fields, left in [
+            ("register", {"Address": "10.7.7.7"}, 2),
+            ("deregister", {"ServiceID": "b/c"}, 1),
+            ("deregister", {}, 0),
+        ]:
+            stage.cli(*damage)
+            put(stage, f"catalog/{action}", {"Node": "db", **fields})
+            rows = stage.api("/v1/catalog/service/pg").body
+            assert len(rows) == left
+            if action == "register":
+                assert {row["Address"] for row in rows} == {"10.7.7.7"}
 
 
 def test_records_of_other_writers_appear_on_a_node_and_cannot_describe_another(stage):
@@ -181,6 +258,7 @@ def test_an_agent_on_demand_reads_single_nodes(stage):
     assert "NXDOMAIN" in stage.dig("n3.node.folkmoot")
     assert stage.api("/v1/health/service/web").body[0]["Node"]["Meta"]["rack"] == "r2"
     assert stage.api("/v1/catalog/nodes").status == 501
+    assert stage.api("/v1/catalog/deregister", {"Node": "n3"}).status == 501
 
 
 @both_stores
@@ -252,6 +330,7 @@ def test_an_outside_host_name_is_an_alias_and_keeps_its_drain(stage):
         (400, outside("db", NodeMeta={"large": "x" * 9000})),
     ]:
         assert stage.api("/v1/catalog/register", refused).status == status
+    assert "or a port" in stage.api("/v1/catalog/register", outside("db", Address="db:5432")).body
     assert stage.revision() == revision
 
     stage.cli("registry", "drain", "pg", "pg@db")

@@ -106,6 +106,7 @@ impl Namespace {
             is_ready: true,
             is_on_demand: self.demand.is_some(),
             has_dotted_names: self.layout.is_foreign(),
+            is_of_nodes: self.view.borrow().is_of_nodes,
             ..View::default()
         };
         let services = replay.services.into_iter().map(|(key, service)| (key, service.finish()));

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use folkmoot_client::recipes::registry::Instance;
-use folkmoot_client::{Client, ErrorKind, KeyValue, PrefixView, ViewEvent};
+use folkmoot_client::{Client, ErrorKind, Get, KeyValue, PrefixView, ViewEvent};
 use futures_util::{StreamExt as _, stream};
 use rand::seq::SliceRandom as _;
 use tokio::sync::Semaphore;
@@ -94,9 +94,15 @@ impl Namespace {
     async fn keep_following(&self, client: &Client) {
         let mut last_kind = None;
         loop {
-            let Err(error) = match self.demand {
-                Some(_) => self.follow_connection(client).await,
-                None => self.follow(client).await,
+            let following = async {
+                match self.demand {
+                    Some(_) => self.follow_connection(client).await,
+                    None => self.follow(client).await,
+                }
+            };
+            let error = tokio::select! {
+                Err(error) = following => error,
+                error = self.wait_for_denial(client) => error,
             };
             let became_stale = self.set_stale(None, true);
             let is_of_nodes = self.view.borrow().is_of_nodes;
@@ -113,6 +119,24 @@ impl Namespace {
             last_kind = Some(error.kind());
             sleep(jittered(if is_denied { DENIED_RETRY } else { FOLLOW_RETRY })).await;
         }
+    }
+
+    /// Returns the error once the right to read these nodes is revoked. A running watch reports that as an outage.
+    async fn wait_for_denial(&self, client: &Client) -> folkmoot_client::Error {
+        let is_in_doubt = |view: &View| view.is_of_nodes && view.stale_since.is_some();
+        loop {
+            sleep(jittered(FOLLOW_RETRY)).await;
+            let _ = self.view.subscribe().wait_for(is_in_doubt).await;
+            match client.get(Get::new(self.probe_key()).keys_only()).await {
+                Err(error) if error.kind() == ErrorKind::PermissionDenied => return error,
+                _ => {}
+            }
+        }
+    }
+
+    /// Returns a key of the namespace that is no record.
+    fn probe_key(&self) -> String {
+        format!("{}0", self.layout.prefix())
     }
 
     /// Forgets the records of nodes, which would never change again.
@@ -191,7 +215,7 @@ impl Namespace {
 
     /// Watches one key that is no record, so that the view reports an outage also while it follows no service.
     async fn follow_connection(&self, client: &Client) -> folkmoot_client::Result<Infallible> {
-        let mut key = PrefixView::of_keys(client, format!("{}0", self.layout.prefix()).into()).await?;
+        let mut key = PrefixView::of_keys(client, self.probe_key().into()).await?;
         self.view.send_modify(|view| {
             // Any service outside the cache may have been deleted up to now. Its index must not go back.
             view.absent_index = view.absent_index.max(key.revision().unsigned_abs());

@@ -1,6 +1,6 @@
 //! The bodies of `catalog/register` and `catalog/deregister`.
 
-use folkmoot_client::recipes::registry::{CheckStatus, Health};
+use folkmoot_client::recipes::registry::{CheckStatus, Health, Instance};
 use serde_json::Value;
 
 use super::fields::{Fields, Ignored, is_unset, unsupported, wrong};
@@ -45,6 +45,11 @@ impl Request {
         let address = fields.name("Address")?.unwrap_or_default();
         if address.is_empty() && !skips_node {
             return Err(wrong("Address", "the address or the host name of the node"));
+        }
+        let mut sample = Instance::new("sample", "").id("sample");
+        sample.host.clone_from(&address);
+        if !address.is_empty() && sample.check_for_group().is_err() {
+            return Err(wrong("Address", "one host that callers can reach, without a scheme or a port"));
         }
 
         let node = NodeDetails {

@@ -58,10 +58,14 @@ fn find(
     if let Some(nodes) = &namespace.nodes {
         nodes.touch(name);
         let view = nodes.view.borrow();
-        if let Some(record) = view.service(name).and_then(|service| service.node_record()) {
+        // On demand, the view keeps a record that the agent may no longer read.
+        let is_frozen = view.is_denied && view.followed(name).is_some_and(|one| one.stale_since.is_some());
+        if !is_frozen && let Some(record) = view.service(name).and_then(|service| service.node_record()) {
             return Ok(record.clone());
         }
-        if !view.is_denied && !view.can_answer(name) {
+        if view.is_denied {
+            is_certain = false;
+        } else if !view.can_answer(name) {
             admits(Subject::Unread(nodes, name));
             is_certain = false;
         }

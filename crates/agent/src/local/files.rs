@@ -9,7 +9,7 @@ use futures_util::future::{BoxFuture, Shared};
 
 use super::table::{Local, Table};
 use super::{LocalServices, check_record};
-use crate::definition::node::{NODE_FROM_FILES, is_node};
+use crate::definition::node::{NODE_FROM_API, NODE_FROM_FILES, is_node};
 use crate::definition::{Definition, Origin};
 use crate::{Error, Result, disk};
 
@@ -18,6 +18,14 @@ pub(super) type Write = Shared<BoxFuture<'static, Result<()>>>;
 
 /// The id of an instance, and its state after a merge. `None` removes it.
 type Wanted = (String, Option<Local>);
+
+/// Returns the replacement for a damaged file of the node, which may have kept the instances out.
+fn lost_node() -> Local {
+    let reason =
+        "damaged file in --data-dir, the node lost its maintenance state and its checks from the HTTP API";
+    let empty = Local::new(Definition::of_node(Origin::Api), None);
+    Local { in_maintenance: true, maintenance_reason: reason.into(), ..empty }
+}
 
 impl LocalServices {
     /// Starts to write or delete the file of an instance. The future may be dropped. Each instance has at most one write
@@ -39,7 +47,7 @@ impl LocalServices {
             let content = move || {
                 reader.unsaved.lock().remove(&name);
                 reader.queued_writes.lock().remove(&name);
-                reader.table.lock().get(&name).map(Local::to_saved)
+                reader.table.lock().saved(&name)
             };
             let folder = if is_node(&id) { &this.node_folder } else { &this.folder };
             let written = folder.write(&id, content).await;
@@ -69,7 +77,12 @@ impl LocalServices {
         let mut saved = Vec::new();
         for path in [disk::json_files(&self.node_folder.path)?, disk::json_files(&self.folder.path)?].concat()
         {
-            let Some(mut local) = disk::read(&path).map(Local::from_saved) else { continue };
+            let Some(mut local) = disk::read(&path).map(Local::from_saved) else {
+                if path == self.node_folder.file(NODE_FROM_API) {
+                    saved.push(lost_node());
+                }
+                continue;
+            };
             if !is_recent {
                 local.statuses.fill(Health::Starting);
             }
@@ -77,7 +90,15 @@ impl LocalServices {
         }
 
         let files = self.read_files()?;
-        self.merge(&mut self.table.lock(), saved, files)
+        let mut table = self.table.lock();
+        self.merge(&mut table, saved, files)?;
+        if let Some(reason) = table.node_maintenance() {
+            tracing::warn!(
+                reason,
+                "node starts in maintenance, end it with PUT /v1/agent/maintenance?enable=false"
+            );
+        }
+        Ok(())
     }
 
     /// Applies all service files, or none of them.

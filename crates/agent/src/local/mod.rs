@@ -15,6 +15,7 @@ use std::time::Duration;
 use folkmoot_client::recipes::registry::{Health, Instance, REASON_INTERVAL, RegistrationGroup};
 use folkmoot_client::{Client, ErrorKind};
 use futures_util::FutureExt as _;
+use futures_util::future::try_join_all;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
@@ -386,6 +387,7 @@ impl LocalServices {
         let instance = |local: &Local| local.instance(&table.node);
         let before = table.get(id).map(instance);
         let after = new.as_ref().map(instance);
+        let was_node_in_maintenance = table.node_maintenance().is_some();
         table.set(id, new, |check, definition, status| self.start_check(check, definition, status));
 
         let visible = if is_node(id) {
@@ -393,7 +395,12 @@ impl LocalServices {
         } else {
             self.publish(id, before, after).right_future()
         };
-        let saved = self.save(id);
+        let mut writes = vec![self.save(id)];
+        // The file of each instance repeats the maintenance of the node.
+        if table.node_maintenance().is_some() != was_node_in_maintenance {
+            writes.extend(table.instances().map(|local| self.save(&local.definition.instance.id)));
+        }
+
         let namespace = self.namespace.clone();
         async move {
             let is_stale = namespace.view.borrow().stale_since.is_some();
@@ -401,7 +408,7 @@ impl LocalServices {
             // Only a refusal fails the change. After a timeout or another error, the group repeats the write.
             match timeout(patience, visible).await {
                 Ok(Err(error)) if is_refusal(&error) => Err(error.into()),
-                _ => saved.await,
+                _ => try_join_all(writes).await.map(drop),
             }
         }
     }

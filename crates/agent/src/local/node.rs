@@ -5,6 +5,7 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use folkmoot_client::ErrorKind;
 use folkmoot_client::recipes::registry::{CheckStatus, Health, Instance};
 use tokio::sync::broadcast;
 use tokio::time::{sleep, timeout};
@@ -153,7 +154,7 @@ impl LocalServices {
             let early = timeout(CONFIRM_EVERY, &mut published).await;
             let failure = match &early {
                 Ok(outcome) => outcome.as_ref().err().map(|error| (error.kind(), error.message())),
-                Err(_) => Some((folkmoot_client::ErrorKind::Unavailable, "no response from the store")),
+                Err(_) => Some((ErrorKind::Unavailable, "no response from the store")),
             };
 
             match failure {
@@ -162,11 +163,14 @@ impl LocalServices {
                         NODE_UNPUBLISHED_SINCE
                             .set(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs());
                     }
-                    tracing::warn!(
-                        error,
-                        "node is listed only through its instances, its record needs a unique --node and the right \
-                         --register {namespace}"
-                    );
+                    let remedy = match kind {
+                        ErrorKind::PermissionDenied => {
+                            format!("its record needs the right --register {namespace}")
+                        }
+                        ErrorKind::AlreadyRegistered => "its record needs a unique --node".into(),
+                        _ => "will retry".into(),
+                    };
+                    tracing::warn!(error, "cannot publish the node, {remedy}");
                 }
                 None if last_failure.is_some() => {
                     NODE_UNPUBLISHED_SINCE.set(0);

@@ -27,6 +27,10 @@ const ELEMENT_BYTES: usize = 4;
 /// A receiver that falls further behind gets an error, and must read all statuses again.
 const FAILURES_QUEUED_MAX: usize = 1024;
 
+/// The reason in the file of an instance that is in maintenance only through its node. An agent from before nodes reads
+/// no other file, and so keeps the instance out after a rollback. This text is part of the format.
+const INHERITED_MAINTENANCE: &str = "the node was in maintenance when its agent was rolled back";
+
 /// The file of a [`Local`]: a JSON list of its fields, in their order.
 pub type Saved = (Definition, Vec<Health>, bool, String);
 
@@ -89,18 +93,13 @@ impl Local {
         self.definition.origin == other.origin && self.definition.checks.iter().any(is_same)
     }
 
-    pub fn from_saved((definition, statuses, in_maintenance, maintenance_reason): Saved) -> Self {
+    pub fn from_saved((definition, statuses, mut in_maintenance, mut maintenance_reason): Saved) -> Self {
+        if maintenance_reason == INHERITED_MAINTENANCE && !is_node(&definition.instance.id) {
+            in_maintenance = false;
+            maintenance_reason.clear();
+        }
         let reasons = vec![String::new(); statuses.len()];
         Self { definition: Arc::new(definition), statuses, reasons, in_maintenance, maintenance_reason }
-    }
-
-    pub fn to_saved(&self) -> Saved {
-        (
-            Definition::clone(&self.definition),
-            self.statuses.clone(),
-            self.in_maintenance,
-            self.maintenance_reason.clone(),
-        )
     }
 
     /// Returns a copy of the definition if the HTTP API may change it. Checks of files have no restrictions.
@@ -259,6 +258,22 @@ impl Table {
     /// Like [`Self::iter`], without the parts of the node.
     pub fn instances(&self) -> impl Iterator<Item = &Local> {
         self.iter().filter(|local| !is_node(&local.definition.instance.id))
+    }
+
+    /// Returns the reason for the maintenance of the node; `None` without maintenance.
+    pub fn node_maintenance(&self) -> Option<&str> {
+        self.get(NODE_FROM_API)
+            .filter(|part| part.in_maintenance)
+            .map(|part| part.maintenance_reason.as_str())
+    }
+
+    /// Returns the content for the file of an entry.
+    pub fn saved(&self, id: &str) -> Option<Saved> {
+        let local = self.get(id)?;
+        let inherits = !local.in_maintenance && !is_node(id) && self.node_maintenance().is_some();
+        let reason = if inherits { INHERITED_MAINTENANCE } else { &local.maintenance_reason };
+        let definition = Definition::clone(&local.definition);
+        Some((definition, local.statuses.clone(), local.in_maintenance || inherits, reason.into()))
     }
 
     /// Returns the node as it would be after a change of the entry `id`.

@@ -1,6 +1,7 @@
 //! Nodes without an agent, from `catalog/register`. Their records have no lease, and any agent may change them.
 //!
 //! The record of a node lists its instances. A request reads them all, and writes the difference in one transaction.
+//! Another client can damage or delete that record, so the view adds the instances that it fails to list.
 
 mod node;
 
@@ -17,8 +18,8 @@ use self::node::{INSTANCES_MAX, Node, Service};
 use crate::catalog::nodes::{self, AGENT_RECORD, OUTSIDE_RECORD};
 use crate::catalog::{Namespace, View};
 use crate::definition::outside::{Change, Request};
-use crate::details::Details;
-use crate::local::{Authorize, record_id};
+use crate::details::{Details, is_from_agent};
+use crate::local::{Authorize, local_id, record_id};
 use crate::metrics::REFUSED_REGISTRATIONS;
 use crate::{Error, Result};
 
@@ -30,6 +31,8 @@ const OWNER: &str = "owner";
 const NODE_BYTES_MAX: usize = 512 << 10;
 /// Records in one read. Other clients can have made them large.
 const READS_MAX: usize = 8;
+/// Limit of the keys that a request reads: those that the record lists, and those in the view.
+const CANDIDATES_MAX: usize = 2 * INSTANCES_MAX;
 /// Limit for all attempts of a request, and then for its change to appear in the views.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(7);
 const VIEW_TIMEOUT: Duration = Duration::from_secs(2);
@@ -56,6 +59,9 @@ struct Stored {
 
 /// Encoded records by key.
 type Records = BTreeMap<String, String>;
+
+/// The keys that may hold an instance of a node, each with its id on the node.
+type Candidates = BTreeMap<String, String>;
 
 fn key(namespace: &Namespace, service: &str, id: &str) -> String {
     format!("{}{service}/{id}", namespace.layout.prefix())
@@ -155,44 +161,95 @@ impl Writer<'_> {
         let mut stored = Stored { has_agent: found[0].is_some(), ..Stored::default() };
         stored.node.name.clone_from(&request.node);
 
-        let mut listed = BTreeMap::<String, String>::new();
+        let mut listed: Option<BTreeMap<String, String>> = None;
         if let Some(kv) = &found[1] {
             stored.records.insert(kv.key_text().into(), kv.clone());
             // A damaged record counts as missing, and is replaced.
-            if let Some(record) =
-                self.nodes.layout.read(kv).filter(|one| one.node.eq_ignore_ascii_case(&name))
-            {
-                listed = record
-                    .attrs
-                    .get(INSTANCES)
-                    .and_then(|json| serde_json::from_str(json).ok())
-                    .unwrap_or_default();
+            let is_valid =
+                |one: &Instance| one.node.eq_ignore_ascii_case(&name) && Details::of(one).node.is_outside;
+            if let Some(record) = self.nodes.layout.read(kv).filter(is_valid) {
+                listed = record.attrs.get(INSTANCES).and_then(|json| serde_json::from_str(json).ok());
                 stored.node.details = Details::of(&record).node;
                 stored.node.name = record.node;
                 stored.node.address = record.host;
             }
         }
 
-        // An instance outlasts the deletion of its node's record by another client, and may be registered again.
-        if let Change::Register(new) = &request.change
-            && let Some(service) = &new.service
-        {
-            listed.entry(service.instance.id.clone()).or_insert_with(|| service.instance.service.clone());
+        let registration = match &request.change {
+            Change::Register(new) => Some(new),
+            _ => None,
+        };
+        // A read of the whole namespace is too costly for each new node.
+        let is_new =
+            registration.is_some() && found[1].is_none() && self.services.view.borrow().stale_since.is_none();
+        let is_only_agent = stored.has_agent && found[1].is_none();
+        if listed.is_none() && !is_new && !is_only_agent {
+            self.require_complete_view(&name).await?;
         }
-        self.read_instances(&mut stored, &Vec::from_iter(listed.into_iter().take(INSTANCES_MAX + 1))).await?;
+
+        let (mut candidates, of_agent) = self.search_view(&name);
+        // An agent has no record if it is old or lacks the right.
+        if !stored.has_agent
+            && let Some(key) = of_agent
+        {
+            stored.has_agent = self.get(&[key]).await?.iter().flatten().any(|kv| kv.lease != 0);
+        }
+
+        let named = registration
+            .and_then(|new| new.service.as_ref())
+            .map(|new| (&new.instance.id, &new.instance.service));
+        for (id, service) in listed.iter().flatten().take(INSTANCES_MAX).chain(named) {
+            candidates.insert(key(self.services, service, &record_id(id, &stored.node.name)), id.clone());
+        }
+        if candidates.len() > CANDIDATES_MAX {
+            let text = "another client has added too many instances to the node, delete them in the store";
+            return Err(Error::internal(format!("{text} node={name:?}")));
+        }
+        self.read_instances(&mut stored, &Vec::from_iter(candidates)).await?;
         Ok(stored)
     }
 
-    /// Adds the instances with these ids and services, except those that a process has taken over.
-    async fn read_instances(&self, stored: &mut Stored, listed: &[(String, String)]) -> Result<()> {
-        let mut bytes = 0;
-        for chunk in listed.chunks(READS_MAX) {
-            let key_of = |(id, service): &(String, String)| {
-                key(self.services, service, &record_id(id, &stored.node.name))
-            };
-            let keys: Vec<_> = chunk.iter().map(key_of).collect();
+    /// Waits until the view has all instances that the store has now. Fails if it cannot have them.
+    async fn require_complete_view(&self, name: &str) -> Result<()> {
+        let text = "node has no valid record, and this agent cannot search for its instances";
+        if self.services.demand.is_some() {
+            let text = format!("{text}, use one without --on-demand node={name:?}");
+            return Err(Error::new(StatusCode::NOT_IMPLEMENTED, text));
+        }
 
-            for ((id, _), kv) in chunk.iter().zip(self.get(&keys).await?) {
+        Box::pin(self.services.catch_up(self.client, None)).await?;
+        if self.services.view.borrow().is_partial {
+            return Err(Error::unavailable(format!("{text}, raise --max-memory-bytes node={name:?}")));
+        }
+        Ok(())
+    }
+
+    /// Returns the outside instances of a node in the view, and the key of one that an agent has registered.
+    fn search_view(&self, name: &str) -> (Candidates, Option<String>) {
+        let view = self.services.view.borrow();
+        let instances = view.entries().map(|entry| &entry.instance);
+        let on_node = instances.filter(|one| one.node.eq_ignore_ascii_case(name) && is_from_agent(one));
+
+        let mut candidates = Candidates::new();
+        let mut of_agent = None;
+        for instance in on_node {
+            let key = key(self.services, &instance.service, &instance.id);
+            if !Details::of(instance).node.is_outside {
+                of_agent = Some(key);
+            } else if candidates.len() <= CANDIDATES_MAX {
+                candidates.insert(key, local_id(instance).into_owned());
+            }
+        }
+        (candidates, of_agent)
+    }
+
+    /// Adds the instances with these keys and ids, except those that a process has taken over.
+    async fn read_instances(&self, stored: &mut Stored, candidates: &[(String, String)]) -> Result<()> {
+        let mut bytes = 0;
+        for chunk in candidates.chunks(READS_MAX) {
+            let keys: Vec<_> = chunk.iter().map(|(key, _)| key.clone()).collect();
+
+            for ((_, id), kv) in chunk.iter().zip(self.get(&keys).await?) {
                 let Some(kv) = kv.filter(|kv| kv.lease == 0) else { continue };
                 bytes += kv.value.len();
                 // A drain adds some bytes, and must not make a full node unreadable.
@@ -202,6 +259,7 @@ impl Writer<'_> {
                     return Err(Error::internal(format!("{text} key={:?}", kv.key_text())));
                 }
                 if let Some(record) = self.services.layout.read(&kv) {
+                    stored.node.recover_from(&record);
                     stored.node.services.insert(id.clone(), Service::from_record(record));
                 }
                 stored.records.insert(kv.key_text().into(), kv);

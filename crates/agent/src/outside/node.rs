@@ -46,6 +46,16 @@ impl Service {
 }
 
 impl Node {
+    /// Takes the copy of the node from the record of an instance, if the node's own record is lost.
+    pub fn recover_from(&mut self, record: &Instance) {
+        if self.address.is_empty() && record.node.eq_ignore_ascii_case(&self.name) {
+            let details = Details::of(record);
+            self.name.clone_from(&record.node);
+            self.address = details.address_of_node(record).into();
+            self.details = NodeDetails { is_outside: true, ..details.node };
+        }
+    }
+
     /// Applies a change. `authorize` is called for each service that it names or replaces.
     pub fn apply(&mut self, change: &Change, authorize: Authorize) -> Result<()> {
         match change {
