@@ -101,7 +101,7 @@ class Agent:
         # The agent promises that only this text leaves the outcome open. The history holds it to that.
         if "may have been applied" in text:
             raise Indefinite
-        if response.status == 503:
+        if response.status == 500 and "had no effect" in text:
             raise NotApplied
         if response.status == 409 or text.startswith("invalid session"):
             return False
