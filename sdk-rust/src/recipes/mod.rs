@@ -13,6 +13,9 @@ pub(crate) mod cron;
 pub mod decode;
 pub mod election;
 pub(crate) mod fence;
+#[cfg(test)]
+#[cfg(feature = "config")]
+mod go_vectors;
 pub(crate) mod holders;
 pub(crate) mod job;
 pub(crate) mod keys;

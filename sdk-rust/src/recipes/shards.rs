@@ -49,7 +49,7 @@ impl Partition {
 ///
 /// Owners keep partitions up to their share. The oldest members have the larger shares, so that a join raises no share
 /// and a departure lowers none.
-fn assign(members: &[i64], owners: &[Option<i64>]) -> Vec<Option<i64>> {
+pub(super) fn assign(members: &[i64], owners: &[Option<i64>]) -> Vec<Option<i64>> {
     // Dealing the partitions out in turn gives the member at `rank` this many.
     let share = |rank| owners.len().saturating_sub(rank).div_ceil(members.len());
     let mut room: BTreeMap<_, _> =

@@ -27,6 +27,8 @@ mod encryption;
 mod fallback;
 mod feed;
 mod formats;
+#[cfg(test)]
+mod go_vectors;
 mod history;
 mod layer;
 mod ledger;

@@ -511,6 +511,23 @@ mod tests {
     }
 
     #[test]
+    #[cfg(feature = "config")]
+    fn the_go_vectors_of_hashing_are_current() {
+        use serde_json::json;
+
+        let mut cases = Vec::new();
+        for weights in [[1, 1, 1], [1, 2, 5], [100, 30, 70]] {
+            let mut picker = engine(Policy::RingHash, &weights);
+            let describe = |instance: &Instance| json!({"id": instance.id, "weight": instance.weight});
+            let instances: Vec<_> = picker.instances().iter().map(describe).collect();
+            for (key, chosen) in picks(&mut picker, 30).iter().enumerate() {
+                cases.push(json!({"key": key.to_string(), "instances": instances, "chosen": chosen}));
+            }
+        }
+        crate::recipes::go_vectors::check("hashing.json", cases);
+    }
+
+    #[test]
     fn lb_5_the_local_zone_is_preferred_if_it_has_enough_instances() {
         let mut engine = engine(Policy::RoundRobin, &[1; 6]);
         engine.zone = "a".into();

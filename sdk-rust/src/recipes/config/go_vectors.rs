@@ -1,0 +1,136 @@
+//! The vectors of configurations for the Go SDK.
+
+use std::collections::BTreeMap;
+use std::fs;
+
+use bytes::Bytes;
+use percent_encoding::percent_decode_str;
+use serde_json::{Value, json};
+
+use super::cipher::{self, Keyring, Recipients};
+use super::formats::Reading;
+use super::ledger::Rollout;
+use super::slots::{ItemText, Replacements, Scalar};
+use super::tree::{Items, Selection};
+use crate::recipes::go_vectors::{Generator, PART_SEPARATOR, check, committed};
+
+/// A case with a larger tree only states that it is accepted.
+const TREE_BYTES_MAX: usize = 4000;
+
+/// Expands each `«COUNT×TEXT»`, in which `§` is the number of the copy.
+fn repeat(template: &str) -> String {
+    let mut parts = template.split('«');
+    let mut text = parts.next().unwrap().to_owned();
+    for part in parts {
+        let (count, rest) = part.split_once('×').unwrap();
+        let (unit, after) = rest.split_once('»').unwrap();
+        text.extend((0..count.parse().unwrap()).map(|copy: usize| unit.replace('§', &copy.to_string())));
+        text += after;
+    }
+    text
+}
+
+/// Replaces the secrets of an item. Percent-encoding stands for the cipher, whose output is random and long.
+fn decrypt(path: &str, item: Bytes) -> Option<Bytes> {
+    let text = if cipher::may_have_ciphertext(&item) { ItemText::new(path, &item) } else { None };
+    let Some(text) = text else { return Some(item) };
+
+    let mut replacements = Replacements::new();
+    for (index, slot) in text.slots.iter().enumerate() {
+        if cipher::is_ciphertext(&slot.value.text) {
+            let (prefix, encoded) = slot.value.text.trim_end().split_once(':')?;
+            let text = percent_decode_str(encoded).decode_utf8().ok()?.into_owned();
+            let secret = Scalar { text, is_literal: prefix.ends_with("literal") };
+            replacements.insert(index, secret.is_writable().then_some(secret)?);
+        }
+    }
+    if replacements.is_empty() { Some(item) } else { text.replace(&replacements).ok() }
+}
+
+fn trees(layers: &[BTreeMap<&str, &str>], profiles: Vec<String>) -> Option<(Value, Value)> {
+    let mut decrypted = Vec::new();
+    for layer in layers {
+        let mut items = Items::new();
+        for (path, text) in layer {
+            let path = repeat(path);
+            let item = decrypt(&path, repeat(text).into())?;
+            items.insert(path, item);
+        }
+        decrypted.push(items);
+    }
+
+    let namespace = String::new();
+    let layers: Vec<_> = decrypted.iter().map(|items| (&namespace, items)).collect();
+    Selection::new(Reading::Default, profiles).ok()?.trees(&layers, |error, _| error).ok()
+}
+
+fn item_case(case: &str) -> Value {
+    let mut profiles = Vec::new();
+    let mut layers = vec![BTreeMap::new()];
+    for part in case.split(PART_SEPARATOR) {
+        match part.split_once('→') {
+            Some((path, text)) => layers.last_mut().unwrap().extend([(path, text)]),
+            None if part.is_empty() => layers.push(BTreeMap::new()),
+            None => profiles.push(part.to_owned()),
+        }
+    }
+
+    let mut case = json!({"layers": layers});
+    if !profiles.is_empty() {
+        case["profiles"] = json!(profiles);
+    }
+    match trees(&layers, profiles) {
+        None => case["rejected"] = true.into(),
+        Some((tree, _)) if tree.to_string().len() > TREE_BYTES_MAX => {}
+        Some((tree, alternative)) => {
+            case["tree"] = tree;
+            if alternative != case["tree"] {
+                case["alternative"] = alternative;
+            }
+        }
+    }
+    case
+}
+
+#[test]
+fn the_vectors_of_items_are_current() {
+    check("items.json", Generator::new().cases("items", 800).iter().map(|case| item_case(case)));
+}
+
+#[test]
+fn the_vectors_of_positions_are_current() {
+    let cases = Generator::new().cases("reader", 100).into_iter().map(|case| {
+        let (namespace, id) = case.split_once(PART_SEPARATOR).unwrap();
+        let position = (0..100).find(|position| {
+            let rollout = Rollout { release: 1, labels: BTreeMap::new(), percent: Some(position + 1) };
+            rollout.selects(namespace, id, &BTreeMap::new())
+        });
+        json!({"namespace": namespace, "id": id, "position": position.unwrap()})
+    });
+    check("positions.json", cases);
+}
+
+fn decrypts_to(case: &Value, secret: &Scalar) -> bool {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&file, case["key"].as_str().unwrap()).unwrap();
+    let keyring = Keyring::load(Some(&file.path().to_owned()));
+    keyring.decrypt(case["ciphertext"].as_str().unwrap()).as_ref() == Ok(secret)
+}
+
+/// Encryption is random, so a committed case stays for as long as it can be decrypted.
+#[test]
+fn the_vectors_of_secrets_are_current() {
+    const POST_QUANTUM: &str = "post-quantum";
+    let old: Vec<Value> = serde_json::from_slice(&fs::read(committed("secrets.json")).unwrap()).unwrap();
+    let literal = Scalar { text: "0123".to_owned(), is_literal: true };
+
+    let cases = [Scalar::text("pä\"ss\nword"), Scalar::text(POST_QUANTUM), literal].map(|secret| {
+        if let Some(case) = old.iter().find(|case| decrypts_to(case, &secret)) {
+            return case.clone();
+        }
+        let (key, recipient) = cipher::generate_key(secret.text == POST_QUANTUM);
+        let ciphertext = Recipients::parse([recipient]).unwrap().encrypt(&secret).unwrap();
+        json!({"key": key, "ciphertext": ciphertext, "text": secret.text, "is_literal": secret.is_literal})
+    });
+    check("secrets.json", cases);
+}
