@@ -1,0 +1,104 @@
+// Package schedule computes the ticks of an interval or a cron expression, in milliseconds since 1970.
+//
+// Replicas in all languages must compute the same ticks, so the tests compare them with those of the Rust SDK.
+package schedule
+
+import (
+	"errors"
+	"fmt"
+	"math"
+	"strings"
+	"time"
+)
+
+const msPerSecond = 1000
+
+// Schedule is an interval or a cron expression. It is safe for concurrent use.
+type Schedule struct {
+	text string
+	// The ticks of an interval are the multiples of its length, so that all replicas agree on them.
+	intervalMs int64
+	cron       *cron
+}
+
+// Parse returns a schedule that has a tick after now. An empty time zone means UTC.
+func Parse(text, timeZone string, now int64) (*Schedule, error) {
+	zone, err := zoneNamed(timeZone)
+	if err != nil {
+		return nil, err
+	}
+
+	schedule, err := parse(strings.Join(strings.Fields(text), " "), zone)
+	if err != nil {
+		return nil, fmt.Errorf("%w schedule=%q", err, text)
+	}
+	if _, fires := schedule.After(now); !fires {
+		return nil, fmt.Errorf("schedule never fires schedule=%q", text)
+	}
+	return schedule, nil
+}
+
+func parse(text string, zone *time.Location) (*Schedule, error) {
+	length, err := parseInterval(text)
+	switch {
+	case errors.Is(err, errNoInterval):
+		text = upperASCII(text)
+		expression, err := parseCron(text, zone)
+		return &Schedule{text: text + " " + zone.String(), cron: expression}, err
+	case err != nil:
+		return nil, err
+	case zone != time.UTC:
+		return nil, errors.New("an interval has no time zone, use a cron expression")
+	case length%msPerSecond == 0:
+		return &Schedule{text: fmt.Sprintf("%ds", length/msPerSecond), intervalMs: length}, nil
+	default:
+		return &Schedule{text: fmt.Sprintf("%dms", length), intervalMs: length}, nil
+	}
+}
+
+// After returns the first tick after ms, and whether there is one.
+func (s *Schedule) After(ms int64) (int64, bool) {
+	if s.cron != nil {
+		second, found := s.cron.firstFrom(floorDivide(ms, msPerSecond) + 1)
+		return second * msPerSecond, found
+	}
+	return s.multiple(floorDivide(ms, s.intervalMs) + 1)
+}
+
+// Until returns the last tick at or before ms, and whether there is one.
+func (s *Schedule) Until(ms int64) (int64, bool) {
+	if s.cron != nil {
+		second, found := s.cron.lastUntil(floorDivide(ms, msPerSecond))
+		return second * msPerSecond, found
+	}
+	return s.multiple(floorDivide(ms, s.intervalMs))
+}
+
+// String returns the text that replicas compare. It must not change between versions.
+func (s *Schedule) String() string {
+	return s.text
+}
+
+func (s *Schedule) multiple(count int64) (int64, bool) {
+	if count > math.MaxInt64/s.intervalMs || count < math.MinInt64/s.intervalMs {
+		return 0, false
+	}
+	return count * s.intervalMs, true
+}
+
+func floorDivide(dividend, divisor int64) int64 {
+	if dividend%divisor < 0 {
+		return dividend/divisor - 1
+	}
+	return dividend / divisor
+}
+
+// upperASCII leaves other letters alone, because strings.ToUpper turns some of them into ASCII.
+func upperASCII(text string) string {
+	return strings.Map(func(letter rune) rune {
+		if 'a' <= letter && letter <= 'z' {
+			return letter - 'a' + 'A'
+		}
+		return letter
+	}, text)
+}
