@@ -1,0 +1,199 @@
+package folkmoot
+
+import (
+	"context"
+	"crypto/tls"
+	"log/slog"
+	"net"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.opentelemetry.io/otel/metric"
+
+	"github.com/folkmoot/folkmoot/sdk-go/internal/store"
+)
+
+func init() {
+	store.Of = func(client any) *store.Store {
+		if c, _ := client.(*Client); c != nil {
+			return c.store
+		}
+		return nil
+	}
+}
+
+// Client is a connection to Folkmoot or etcd. It is safe for concurrent use, and one is enough for a process.
+type Client struct {
+	store  *store.Store
+	spares spares
+}
+
+// Connect creates a client, logs in, and waits until a member responds. The context covers only this call.
+//
+// Endpoints, credentials and TLS come from the FOLKMOOT_ variables, unless an option of the same group replaces them.
+func Connect(ctx context.Context, options ...Option) (*Client, error) {
+	if ctx == nil {
+		return nil, store.ErrNoContext
+	}
+	var settings clientSettings
+	for _, option := range options {
+		if option == nil {
+			return nil, store.Invalid("an option of Connect is nil, remove it")
+		}
+		option(&settings)
+	}
+	if settings.err != nil {
+		return nil, settings.err
+	}
+
+	opened, err := store.New(settings.Options)
+	if err != nil {
+		return nil, err
+	}
+	if !settings.isLazy {
+		if err := opened.Verify(ctx); err != nil {
+			opened.Close()
+			return nil, err
+		}
+	}
+	return &Client{store: opened}, nil
+}
+
+// KV returns etcd's key-value interface, within the client's namespace. Its errors have the type [Error].
+//
+// A read is retried until the request timeout. A write is retried only if it was certainly not applied, and otherwise
+// fails with [ErrAmbiguous] or [ErrDeadlineExceeded]. A response may have half of FOLKMOOT_MAX_VIEW_BYTES, by default
+// 32 MiB. GetStream is not supported.
+func (c *Client) KV() clientv3.KV { return c.store.KV }
+
+// Close deregisters the client's instances, ends its sessions and readers, and waits for its goroutines. It waits at most
+// 1.5 s for the store. A health check or a callback of the client must not call it.
+//
+// Locks and sessions that are still open stay in the store until their TTL ends, because their work may still be running.
+func (c *Client) Close() error {
+	if store.Of(c) == nil {
+		return store.ErrNoClient
+	}
+	c.store.Close()
+	return nil
+}
+
+// Option is an option of [Connect].
+type Option func(*clientSettings)
+
+type clientSettings struct {
+	store.Options
+	isLazy bool
+	err    error
+}
+
+func (s *clientSettings) require(condition bool, message string) {
+	if !condition {
+		s.err = store.Invalid("%s", message)
+	}
+}
+
+// WithEndpoints sets the members, in place of FOLKMOOT_ENDPOINTS. An endpoint is "host:port", a URL with http, https or
+// unix, "dns:///host:port" for all addresses of a host, or "dns+srv://domain" for the targets of SRV records.
+func WithEndpoints(endpoints ...string) Option {
+	return func(s *clientSettings) { s.Endpoints = append([]string{}, endpoints...) }
+}
+
+// WithCredentials sets user and password. The client also works while authentication is off, and logs in once it is on.
+func WithCredentials(user, password string) Option {
+	return func(s *clientSettings) { s.SetPassword(user, password) }
+}
+
+// WithPasswordFile is like [WithCredentials] with the first line of a file. Each login reads it again.
+func WithPasswordFile(user, path string) Option {
+	return func(s *clientSettings) { s.SetPasswordFile(user, path) }
+}
+
+// WithTLS enables TLS. With nil, the client trusts the authorities of the system.
+func WithTLS(config *tls.Config) Option {
+	if config == nil {
+		config = &tls.Config{}
+	}
+	config = config.Clone()
+	return func(s *clientSettings) { s.TLS = func() (*tls.Config, error) { return config, nil } }
+}
+
+// WithTLSFiles enables TLS with PEM files: the trusted authorities, or "" for those of the system, and a client certificate
+// with its key, or "" for none. The client reads them again after a failed connection, so a renewal needs no restart.
+func WithTLSFiles(authorities, certificate, key string) Option {
+	return func(s *clientSettings) { s.SetTLSFiles(authorities, certificate, key) }
+}
+
+// WithDialer replaces the function that opens a connection to a member.
+func WithDialer(dial func(ctx context.Context, address string) (net.Conn, error)) Option {
+	return func(s *clientSettings) {
+		s.require(dial != nil, "dialer is nil, pass a function or remove WithDialer")
+		s.Dial = dial
+	}
+}
+
+// WithEtcdClient connects with the endpoints, TLS, login and dial options of an etcd client. The SDK opens its own
+// connections through it, and never closes it. It must stay open until [Client.Close], and its KV must not be wrapped.
+//
+// Sessions, fences and watches keep their guarantees, with these differences:
+//
+//   - No lease is bound, so the instances of a dead process stay for their TTL.
+//   - The endpoints are read once. Later changes, also by AutoSyncInterval, have no effect.
+//   - Without DialKeepAliveTime, a watch leaves a silent member after 30 s instead of 15 s.
+//   - With a user, etcd's client logs in before each new stream, possibly at a silent member. That can delay a failover.
+//   - etcd's client repeats a request that a member or proxy ends as cancelled or timed out, even a write.
+//   - etcd's client logs each failed attempt to its own logger.
+func WithEtcdClient(client *clientv3.Client) Option {
+	return func(s *clientSettings) {
+		s.require(client != nil, "etcd client is nil, create one with clientv3.New")
+		s.Etcd = client
+	}
+}
+
+// WithNamespace adds a prefix to all keys of the client, including those of recipes.
+func WithNamespace(prefix string) Option {
+	return func(s *clientSettings) { s.Namespace = prefix }
+}
+
+// WithRequestTimeout limits one request with its retries; 5 s by default. It does not limit the wait for a lock.
+func WithRequestTimeout(timeout time.Duration) Option {
+	return func(s *clientSettings) {
+		s.require(timeout > 0, "request timeout must be positive timeout="+timeout.String())
+		s.RequestTimeout = timeout
+	}
+}
+
+// WithLazyConnect makes [Connect] return without a request, so that a program can start while the store is down.
+func WithLazyConnect() Option {
+	return func(s *clientSettings) { s.isLazy = true }
+}
+
+// WithLogger sets the logger; [slog.Default] by default. Its handler must not use the client.
+func WithLogger(logger *slog.Logger) Option {
+	return func(s *clientSettings) { s.Logger = logger }
+}
+
+// WithMeterProvider sets the receiver of the metrics; OpenTelemetry's global provider by default. The metrics cover all
+// clients of the process.
+func WithMeterProvider(provider metric.MeterProvider) Option {
+	return func(s *clientSettings) { s.MeterProvider = provider }
+}
+
+// Binding selects the leases that end about a second after their process dies. With etcd, behind a proxy or NAT, and
+// after the failure of a machine, the TTL applies.
+type Binding = store.Binding
+
+const (
+	// BindNone lets every lease last for its TTL.
+	BindNone Binding = store.BindNone
+	// BindRegistrations binds the leases of registrations. It is the default.
+	BindRegistrations Binding = store.BindRegistrations
+	// BindAll also binds sessions, locks and elections. If a transparent proxy closes only the member's side of the
+	// connection, the next holder starts while this one still works. Fenced writes stay safe.
+	BindAll Binding = store.BindAll
+)
+
+// WithBindLeases selects the leases that are bound to their connection, in place of FOLKMOOT_BIND_LEASES.
+func WithBindLeases(binding Binding) Option {
+	return func(s *clientSettings) { s.Binding = binding }
+}

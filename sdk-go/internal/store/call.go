@@ -1,0 +1,294 @@
+package store
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"strings"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"go.opentelemetry.io/otel/propagation"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/peer"
+	"google.golang.org/protobuf/types/known/emptypb"
+)
+
+const (
+	// attemptMin is the time that a member gets before its silence counts against it.
+	attemptMin = time.Second
+	// staleRoundsMax limits how often each member may return a stale read to one call.
+	staleRoundsMax = 2
+)
+
+// safety selects whether a request is repeated after a lost response.
+type safety int
+
+const (
+	readOnly safety = iota
+	idempotent
+	once
+)
+
+// call describes a unary call.
+type call struct {
+	method      string
+	safety      safety
+	consistency consistency
+	// isLocal is set if a member without a leader may respond.
+	isLocal bool
+	isLogin bool
+	// bytesMax limits the response; 0 means half a view. The error names key.
+	bytesMax int
+	key      []byte
+	backoff  Backoff
+	options  []grpc.CallOption
+}
+
+// attempts is the state of a call between its attempts.
+type attempts struct {
+	call
+	store    *Store
+	deadline time.Time
+	avoid    *member
+	// last is the latest failure, which explains more than a timeout.
+	last       *Error
+	isInDoubt  bool
+	failures   int
+	staleReads int
+	renewals   int
+	refusals   int
+}
+
+// Read sends an encoded read that etcd's API lacks, and returns the encoded response. It applies no namespace.
+func (s *Store) Read(ctx context.Context, method string, request []byte) ([]byte, error) {
+	// A message keeps all fields that it does not declare.
+	var sent, received emptypb.Empty
+	sent.ProtoReflect().SetUnknown(request)
+	err := s.invoke(ctx, call{method: method}, &sent, &received)
+	return received.ProtoReflect().GetUnknown(), err
+}
+
+// invoke sends a request until it succeeds, fails for good or runs out of time (C-3).
+func (s *Store) invoke(ctx context.Context, c call, request, response any) error {
+	if ctx == nil {
+		return ErrNoContext
+	}
+	ctx, cancel := Join(ctx, s.ctx)
+	defer cancel()
+
+	start := time.Now()
+	state := attempts{call: c, store: s, deadline: start.Add(s.RequestTimeout())}
+	err := state.run(ctx, request, response)
+
+	hasMetOutage := err != nil && IsOutage(err) && (ctx.Err() == nil || state.last != nil)
+	if hasMetOutage || time.Since(start) >= slowRequest {
+		recordOutage()
+	}
+	if err == nil {
+		return nil
+	}
+	err.MaybeApplied = state.isInDoubt
+	return err
+}
+
+func (a *attempts) run(ctx context.Context, request, response any) *Error {
+	for ctx.Err() == nil && time.Now().Before(a.deadline) {
+		isFinal, err := a.try(ctx, request, response)
+		if isFinal {
+			return err
+		}
+		if ctx.Err() == nil {
+			a.last = err
+			a.pause(ctx)
+		}
+	}
+	if ctx.Err() == nil {
+		return cmp.Or(a.last, Errorf(DeadlineExceeded, "timed out before the request was sent"))
+	}
+
+	err := copyOf(ContextError(ctx))
+	if err.Code == DeadlineExceeded && a.last != nil {
+		err.Message += ": " + a.last.Message
+		err.Endpoint = a.last.Endpoint
+	}
+	return err
+}
+
+// pause backs off once each member has had an attempt.
+func (a *attempts) pause(ctx context.Context) {
+	a.failures++
+	if a.failures%max(len(a.store.pool.all()), 1) != 0 {
+		return
+	}
+
+	// A long pause leaves time for a last attempt, because the store may have been back for seconds.
+	left := time.Until(a.deadline)
+	if left > attemptMin {
+		left -= attemptMin
+	}
+	_ = Sleep(ctx, min(a.backoff.Next(), left))
+}
+
+// timeout returns the time for one attempt. A silent member must not use up the time of the others.
+func (a *attempts) timeout() time.Duration {
+	left := time.Until(a.deadline)
+	if a.safety == once || len(a.store.pool.all()) == 1 {
+		return left
+	}
+	return min(max(left/2, attemptMin), left)
+}
+
+func (a *attempts) try(ctx context.Context, request, response any) (isFinal bool, err *Error) {
+	s := a.store
+	m, err := s.pool.pick(a.avoid)
+	if err != nil {
+		return false, err
+	}
+	a.avoid = m
+
+	used := s.login.token.Load()
+	before := s.mark()
+	sent := time.Now()
+	limited, cancel := context.WithTimeout(ctx, a.timeout())
+	defer cancel()
+	failed := s.send(limited, m, a.call, used, request, response)
+
+	if failed != nil && failed.fault.isUnavailability() {
+		// The member has the deadline too, and its error can arrive before the local timer fires.
+		if deadline, _ := limited.Deadline(); !time.Now().Before(deadline) {
+			<-limited.Done()
+		}
+		isFinal, err = a.unavailable(m, failed, sent, limited.Err() != nil)
+		return isFinal && ctx.Err() == nil, err
+	}
+	if failed != nil && failed.fault == badCertificate {
+		// Another member may trust the issuer.
+		s.unserved(m, sent, copyOf(failed.err))
+		a.refusals++
+		return a.refusals >= len(s.pool.all()), failed.err
+	}
+
+	if !a.isLocal {
+		s.served(m)
+	}
+	if failed != nil {
+		return a.rejected(ctx, failed, used)
+	}
+	return a.responded(response, before)
+}
+
+func (a *attempts) responded(response any, before mark) (isFinal bool, err *Error) {
+	if typed, ok := response.(interface{ GetHeader() *pb.ResponseHeader }); ok {
+		err = a.store.checkHeader(typed.GetHeader(), before, a.consistency)
+	}
+	if err != nil && err.Code == StaleRead {
+		a.staleReads++
+		return a.staleReads > staleRoundsMax*len(a.store.pool.all()), err
+	}
+	a.isInDoubt = a.safety != readOnly
+	return true, err
+}
+
+func (a *attempts) unavailable(m *member, failed *failure, sent time.Time, isCutShort bool) (isFinal bool, err *Error) {
+	if failed.fault == unanswered && a.safety != readOnly {
+		a.store.lostResponses.Add(1)
+		a.isInDoubt = true
+	}
+	isFinal = a.isInDoubt && a.safety == once
+
+	if !isCutShort {
+		a.store.unserved(m, sent, copyOf(failed.err))
+		if isFinal {
+			failed.err.Code = Ambiguous
+		}
+		return isFinal, failed.err
+	}
+
+	if time.Since(sent) >= min(attemptMin, a.store.RequestTimeout()/2) {
+		a.store.silent(m, sent)
+	} else if a.last != nil && !isFinal {
+		return false, a.last
+	}
+	return isFinal, noResponse(m)
+}
+
+func (a *attempts) rejected(ctx context.Context, failed *failure, used *token) (isFinal bool, err *Error) {
+	// The member has applied such a write, but its response was too large.
+	if a.safety != readOnly && (failed.err.Code == Ambiguous || IsTooLarge(failed.err)) {
+		a.isInDoubt = true
+	}
+	if a.isLogin && failed.status == codes.Unauthenticated {
+		failed.err.Cause = errRefusedToken
+	}
+	if a.isLogin || !a.store.needsLogin(failed, used) || a.renewals == renewalsMax {
+		return true, failed.err
+	}
+
+	ctx, cancel := context.WithDeadline(ctx, a.deadline)
+	defer cancel()
+	if err := a.store.renewToken(ctx, used); err != nil {
+		return !IsTransient(err), copyOf(err)
+	}
+	a.renewals++
+
+	// If the time runs out now, that is no verdict on the credentials.
+	failed.retryLater()
+	return false, failed.err
+}
+
+// outgoing replaces the metadata of ctx, which a caller may have meant for another server.
+func outgoing(ctx context.Context, c call, used *token) context.Context {
+	headers := propagation.MapCarrier{}
+	propagation.TraceContext{}.Inject(ctx, headers)
+	if !c.isLocal {
+		// A member without a leader then rejects the request at once, and certainly does not apply it (C-6).
+		headers[rpctypes.MetadataRequireLeaderKey] = rpctypes.MetadataHasLeader
+	}
+	if used.text != "" && !c.isLogin {
+		headers[rpctypes.TokenFieldNameGRPC] = used.text
+	}
+	return metadata.NewOutgoingContext(ctx, metadata.New(headers))
+}
+
+func cannotConnect(m *member, err error) *failure {
+	return &failure{fault: notSent, err: &Error{Code: Unavailable, Message: copyOf(err).Message, Endpoint: m.name}}
+}
+
+// send makes one attempt at one member.
+func (s *Store) send(ctx context.Context, m *member, c call, used *token, request, response any) *failure {
+	channel, err := s.acquireLink(m)
+	if err != nil {
+		return cannotConnect(m, err)
+	}
+	defer channel.release()
+
+	// gRPC names the peer only if a connection has taken the request.
+	var receiver peer.Peer
+	// A response exists both encoded and decoded.
+	bytesMax := cmp.Or(c.bytesMax, s.ViewBytesMax()/2)
+	options := []grpc.CallOption{grpc.Peer(&receiver), grpc.MaxCallRecvMsgSize(bytesMax), grpc.WaitForReady(false)}
+	options = append(options, c.options...)
+	err = channel.Invoke(outgoing(ctx, c, used), c.method, request, response, options...)
+	if err == nil {
+		return nil
+	}
+
+	failed := classify(err, receiver.Addr != nil, m.name)
+	text := failed.err.Message
+	if failed.status == codes.ResourceExhausted && strings.HasSuffix(text, fmt.Sprintf("vs. %d)", bytesMax)) {
+		failed.err = TooLarge(c.key, bytesMax)
+	}
+
+	// A TLS port closes a plain connection without a reason (C-13).
+	isClosedEarly := containsAny(text, "server preface", "broken pipe", "connection reset") &&
+		!containsAny(text, "use of closed", "timeout")
+	if isClosedEarly && !m.isEncrypted && s.options.Etcd == nil && s.ClusterID() == 0 {
+		const advice = "the port closed a plain connection; if it requires TLS, use https:// or set FOLKMOOT_CACERT"
+		failed.err.Message = advice + ": " + text
+	}
+	return failed
+}

@@ -1,0 +1,14 @@
+package store
+
+import "time"
+
+// instant is a point in time whose age includes the sleep of the machine (S-4). Leases expire during that sleep, while
+// Go's monotonic clock stops on Linux and macOS.
+type instant struct {
+	time time.Time
+	boot time.Duration
+}
+
+func instantNow() instant { return instant{time.Now(), sinceBoot()} }
+
+func (i instant) age() time.Duration { return max(time.Since(i.time), sinceBoot()-i.boot) }

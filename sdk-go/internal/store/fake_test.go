@@ -1,0 +1,255 @@
+package store
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/keepalive"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/test/bufconn"
+)
+
+// fakeCluster is a store in virtual time. It has the one key "k", which each revision has put.
+type fakeCluster struct {
+	*Store
+	logRecorder
+	t       *testing.T
+	members []*fakeMember
+
+	revision atomic.Int64
+	// password enables authentication. It is also the token.
+	password    atomic.Pointer[string]
+	logins      atomic.Int64
+	revokes     atomic.Int64
+	streams     atomic.Int64
+	keepalives  atomic.Int64
+	watchedFrom atomic.Int64
+	headers     atomic.Pointer[metadata.MD]
+}
+
+type fakeMember struct {
+	pb.UnimplementedKVServer
+	pb.UnimplementedLeaseServer
+	pb.UnimplementedWatchServer
+	pb.UnimplementedAuthServer
+	pb.UnimplementedMaintenanceServer
+
+	cluster  *fakeCluster
+	server   *grpc.Server
+	listener atomic.Pointer[bufconn.Listener]
+	// delay precedes each response, in nanoseconds.
+	delay        atomic.Int64
+	isLeaderless atomic.Bool
+	puts         atomic.Int64
+}
+
+const (
+	fakeTTL = 30 * time.Second
+	// forever is the delay of a member that accepts requests and never responds.
+	forever = int64(24 * time.Hour)
+)
+
+// withCluster runs a test in virtual time. It fails if a goroutine outlives the close.
+func withCluster(t *testing.T, size int, options Options, test func(*testing.T, *fakeCluster)) {
+	synctest.Test(t, func(t *testing.T) {
+		c := &fakeCluster{t: t}
+		c.revision.Store(1)
+		for i := range size {
+			m := &fakeMember{cluster: c}
+			m.start()
+			defer m.stop()
+			c.members = append(c.members, m)
+			options.Endpoints = append(options.Endpoints, fmt.Sprintf("m%d:1", i))
+		}
+
+		options.Logger = slog.New(&c.logRecorder)
+		options.Dial = func(ctx context.Context, address string) (net.Conn, error) {
+			return c.members[slices.Index(options.Endpoints, address)].listener.Load().DialContext(ctx)
+		}
+		c.Store = must(New(options))
+		defer c.Close()
+		test(t, c)
+	})
+}
+
+func (c *fakeCluster) session(isBound bool) *Session {
+	return must(c.OpenSession(c.t.Context(), SessionOptions{TTL: fakeTTL, Bind: isBound}))
+}
+
+func (c *fakeCluster) put() error {
+	_, err := c.Put(c.t.Context(), "k", "")
+	return err
+}
+
+func (m *fakeMember) start() {
+	const bufferBytes = 32 << 10
+	m.server = grpc.NewServer(grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: time.Second}))
+	pb.RegisterKVServer(m.server, m)
+	pb.RegisterLeaseServer(m.server, m)
+	pb.RegisterWatchServer(m.server, m)
+	pb.RegisterAuthServer(m.server, m)
+	pb.RegisterMaintenanceServer(m.server, m)
+	m.listener.Store(bufconn.Listen(bufferBytes))
+	go m.server.Serve(m.listener.Load())
+}
+
+func (m *fakeMember) stop() { m.server.Stop() }
+
+func (m *fakeMember) header() *pb.ResponseHeader {
+	return &pb.ResponseHeader{ClusterId: 1, Revision: m.cluster.revision.Load()}
+}
+
+func (m *fakeMember) admit(ctx context.Context) error {
+	headers, _ := metadata.FromIncomingContext(ctx)
+	m.cluster.headers.Store(&headers)
+	if m.isLeaderless.Load() && headers["hasleader"] != nil {
+		return rpctypes.ErrGRPCNoLeader
+	}
+	if m.isLeaderless.Load() {
+		<-ctx.Done()
+	}
+	if password := m.cluster.password.Load(); password != nil && !slices.Contains(headers["token"], *password) {
+		return rpctypes.ErrGRPCInvalidAuthToken
+	}
+	_ = Sleep(ctx, time.Duration(m.delay.Load()))
+	return ctx.Err()
+}
+
+func (m *fakeMember) Authenticate(_ context.Context, request *pb.AuthenticateRequest) (*pb.AuthenticateResponse, error) {
+	m.cluster.logins.Add(1)
+	if request.Password != *m.cluster.password.Load() {
+		return nil, rpctypes.ErrGRPCAuthFailed
+	}
+	return &pb.AuthenticateResponse{Token: request.Password}, nil
+}
+
+func (m *fakeMember) Status(ctx context.Context, _ *pb.StatusRequest) (*pb.StatusResponse, error) {
+	return &pb.StatusResponse{Version: "3.6.0"}, m.admit(ctx)
+}
+
+func (m *fakeMember) Put(ctx context.Context, _ *pb.PutRequest) (*pb.PutResponse, error) {
+	m.puts.Add(1)
+	return &pb.PutResponse{Header: m.header()}, m.admit(ctx)
+}
+
+func (m *fakeMember) Range(ctx context.Context, _ *pb.RangeRequest) (*pb.RangeResponse, error) {
+	header := m.header()
+	return &pb.RangeResponse{Header: header, Kvs: []*KeyValue{{Key: []byte("k"), ModRevision: header.Revision}}}, m.admit(ctx)
+}
+
+func (m *fakeMember) Txn(context.Context, *pb.TxnRequest) (*pb.TxnResponse, error) {
+	return &pb.TxnResponse{Header: m.header(), Succeeded: true, Responses: []*pb.ResponseOp{{}}}, nil
+}
+
+func (m *fakeMember) LeaseGrant(ctx context.Context, request *pb.LeaseGrantRequest) (*pb.LeaseGrantResponse, error) {
+	return &pb.LeaseGrantResponse{ID: request.ID, TTL: request.TTL}, m.admit(ctx)
+}
+
+func (m *fakeMember) LeaseRevoke(context.Context, *pb.LeaseRevokeRequest) (*pb.LeaseRevokeResponse, error) {
+	m.cluster.revokes.Add(1)
+	return &pb.LeaseRevokeResponse{}, nil
+}
+
+func serveStream[Request any](m *fakeMember, st grpc.ServerStream, respond func(*Request) any) error {
+	m.cluster.streams.Add(1)
+	defer m.cluster.streams.Add(-1)
+	for {
+		request := new(Request)
+		if err := st.RecvMsg(request); err != nil {
+			return err
+		}
+		if err := m.admit(st.Context()); err != nil {
+			return err
+		}
+		if response := respond(request); response != nil {
+			_ = st.SendMsg(response)
+		}
+	}
+}
+
+func (m *fakeMember) LeaseKeepAlive(st pb.Lease_LeaseKeepAliveServer) error {
+	return serveStream(m, st, func(request *pb.LeaseKeepAliveRequest) any {
+		m.cluster.keepalives.Add(1)
+		return &pb.LeaseKeepAliveResponse{Header: m.header(), ID: request.ID, TTL: int64(fakeTTL.Seconds())}
+	})
+}
+
+// Watch delivers the history up to the creation of a watch.
+func (m *fakeMember) Watch(st pb.Watch_WatchServer) error {
+	return serveStream(m, st, func(request *pb.WatchRequest) any {
+		if request.GetProgressRequest() != nil {
+			return &pb.WatchResponse{Header: m.header(), WatchId: -1}
+		}
+		create := request.GetCreateRequest()
+		if create == nil {
+			return nil
+		}
+
+		m.cluster.watchedFrom.Store(create.StartRevision)
+		_ = st.Send(&pb.WatchResponse{Header: m.header(), WatchId: create.WatchId, Created: true})
+		response := &pb.WatchResponse{Header: m.header(), WatchId: create.WatchId}
+		for revision := create.StartRevision; revision <= response.Header.Revision; revision++ {
+			response.Events = append(response.Events, &mvccpb.Event{Kv: &KeyValue{Key: create.Key, ModRevision: revision}})
+		}
+		return response
+	})
+}
+
+// logRecorder keeps the messages of warnings.
+type logRecorder struct {
+	slog.Handler
+	mu       sync.Mutex
+	messages []string
+}
+
+func (*logRecorder) Enabled(_ context.Context, level slog.Level) bool { return level >= slog.LevelWarn }
+
+func (l *logRecorder) Handle(_ context.Context, record slog.Record) error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.messages = append(l.messages, record.Message)
+	return nil
+}
+
+func (l *logRecorder) warnings() string {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return fmt.Sprintf("%q", l.messages)
+}
+
+func must[T any](value T, err error) T {
+	if err != nil {
+		panic(err)
+	}
+	return value
+}
+
+func errorOf[T any](_ T, err error) error { return err }
+
+func equal[T comparable](t *testing.T, got, want T) {
+	t.Helper()
+	if got != want {
+		t.Fatalf("got %v, want %v", got, want)
+	}
+}
+
+func fails(t *testing.T, err error, code Code) *Error {
+	t.Helper()
+	if !errors.Is(err, code) {
+		t.Fatalf("got %v, want %v", err, code)
+	}
+	return copyOf(err)
+}

@@ -1,0 +1,74 @@
+package store
+
+import (
+	"context"
+	"math"
+	"math/rand/v2"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
+)
+
+// seconds converts a TTL from the store, without an overflow.
+func seconds(count int64) time.Duration {
+	return time.Duration(min(max(count, -1), math.MaxInt32)) * time.Second
+}
+
+// Grant creates a lease, and returns it with the TTL that the store has granted.
+func (s *Store) Grant(ctx context.Context, ttl time.Duration) (clientv3.LeaseID, time.Duration, error) {
+	// The client chooses the id, so that a repeated request leaves no second lease.
+	request := &pb.LeaseGrantRequest{ID: 1 + rand.Int64N(math.MaxInt64), TTL: int64(math.Ceil(ttl.Seconds()))}
+	var response pb.LeaseGrantResponse
+	c := call{method: pb.Lease_LeaseGrant_FullMethodName, safety: idempotent, backoff: BackoffWithin(ttl)}
+	err := s.invoke(ctx, c, request, &response)
+
+	switch {
+	case CodeOf(err) == AlreadyExists:
+		return clientv3.LeaseID(request.ID), seconds(request.TTL), nil
+	case CodeOf(err) == ClusterReset:
+		s.revokeLater(clientv3.LeaseID(request.ID), ttl)
+		return 0, 0, err
+	case err != nil:
+		return 0, 0, err
+	case response.TTL <= 0:
+		return 0, 0, Errorf(Internal, "store granted a lease without a TTL")
+	}
+	return clientv3.LeaseID(request.ID), seconds(response.TTL), nil
+}
+
+// Revoke ends a lease, and deletes its keys.
+func (s *Store) Revoke(ctx context.Context, lease clientv3.LeaseID) (existed bool, err error) {
+	request := &pb.LeaseRevokeRequest{ID: int64(lease)}
+	err = s.invoke(ctx, call{method: pb.Lease_LeaseRevoke_FullMethodName, safety: idempotent}, request, &pb.LeaseRevokeResponse{})
+	if CodeOf(err) == LeaseNotFound {
+		return false, nil
+	}
+	return err == nil, err
+}
+
+// revokeLater tries to revoke a lease in the background, until it expires by itself.
+func (s *Store) revokeLater(lease clientv3.LeaseID, ttl time.Duration) {
+	s.Cleanup(func(ctx context.Context) {
+		ctx, cancel := context.WithTimeout(ctx, ttl)
+		defer cancel()
+
+		backoff := BackoffWithin(ttl)
+		for {
+			if _, err := s.Revoke(ctx, lease); !IsTransient(err) || backoff.Wait(ctx) != nil {
+				return
+			}
+		}
+	})
+}
+
+// TimeToLive returns the time until a lease expires. It is negative if the lease does not exist.
+func (s *Store) TimeToLive(ctx context.Context, lease clientv3.LeaseID) (time.Duration, error) {
+	var response pb.LeaseTimeToLiveResponse
+	c := call{method: pb.Lease_LeaseTimeToLive_FullMethodName}
+	err := s.invoke(ctx, c, &pb.LeaseTimeToLiveRequest{ID: int64(lease)}, &response)
+	if CodeOf(err) == LeaseNotFound {
+		return -time.Second, nil
+	}
+	return seconds(response.TTL), err
+}

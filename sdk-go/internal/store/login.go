@@ -1,0 +1,106 @@
+package store
+
+import (
+	"context"
+	"errors"
+	"sync/atomic"
+	"time"
+	"unicode/utf8"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/metadata"
+)
+
+const (
+	// renewalsMax limits the logins of one call. Each change of the users can invalidate the new token too.
+	renewalsMax = 5
+	// refusedPause is the time before a wrong password is sent again. Members block a user after a few failures.
+	refusedPause = 10 * time.Second
+)
+
+// errRefusedToken marks a login whose password is an API token or an issuer's token, and is invalid.
+var errRefusedToken = errors.New("token was refused")
+
+// token is the result of one login. Its text is empty before the first, and while authentication is off.
+type token struct {
+	text string
+	user string
+}
+
+type login struct {
+	token atomic.Pointer[token]
+
+	// turn admits one login at a time, and guards the other fields.
+	turn            chan struct{}
+	refusal         error
+	refusedPassword string
+	refusedAt       time.Time
+	isWaitLogged    bool
+}
+
+// needsLogin reports whether a login may mend a failure. Without a token, the member has judged the client certificate.
+func (s *Store) needsLogin(failed *failure, used *token) bool {
+	return s.options.User != "" && (failed.fault == badToken || (failed.fault == denied && used.text == ""))
+}
+
+// renewToken replaces a rejected token, unless another call has done so already (C-7).
+func (s *Store) renewToken(ctx context.Context, rejected *token) error {
+	select {
+	case s.login.turn <- struct{}{}:
+		defer func() { <-s.login.turn }()
+	case <-ctx.Done():
+		return ContextError(ctx)
+	}
+	if s.login.token.Load() != rejected {
+		return nil
+	}
+
+	password, err := s.options.Password()
+	needsNewPassword := err != nil
+	if err == nil {
+		err = s.authenticate(ctx, password)
+		needsNewPassword = errors.Is(err, errRefusedToken)
+	}
+
+	// A late rotation must not end the watches of a running program. At the first login, it is more likely a mistake.
+	awaitsRotation := needsNewPassword && s.options.PasswordRotates && rejected.text != ""
+	if awaitsRotation && !s.login.isWaitLogged {
+		s.Logger().Warn("cannot log in again, waiting for a new password", "error", err)
+	}
+	s.login.isWaitLogged = awaitsRotation
+	if awaitsRotation {
+		return Errorf(Unavailable, "%s", copyOf(err).Message)
+	}
+	return err
+}
+
+func (s *Store) authenticate(ctx context.Context, password string) error {
+	if !utf8.ValidString(s.options.User) || !utf8.ValidString(password) {
+		return Errorf(AuthFailed, "user and password must be UTF-8")
+	}
+	if password == s.login.refusedPassword && time.Since(s.login.refusedAt) < refusedPause {
+		return s.login.refusal
+	}
+
+	var headers metadata.MD
+	var response pb.AuthenticateResponse
+	request := call{method: pb.Auth_Authenticate_FullMethodName, isLogin: true, options: []grpc.CallOption{grpc.Header(&headers)}}
+	err := s.invoke(ctx, request, &pb.AuthenticateRequest{Name: s.options.User, Password: password}, &response)
+	if CodeOf(err) == AuthFailed {
+		s.login.refusal = err
+		s.login.refusedPassword = password
+		s.login.refusedAt = time.Now()
+	}
+	if err != nil && !errors.Is(err, rpctypes.ErrAuthNotEnabled) {
+		return err
+	}
+
+	issued := &token{text: response.Token}
+	if users := headers.Get("folkmoot-user"); len(users) > 0 {
+		issued.user = users[0]
+	}
+	s.login.token.Store(issued)
+	return nil
+}

@@ -1,0 +1,242 @@
+package store
+
+import (
+	"cmp"
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"io"
+	"log/slog"
+	"net"
+	"os"
+	"reflect"
+	"strconv"
+	"strings"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.opentelemetry.io/otel/metric"
+)
+
+const (
+	requestTimeoutDefault = 5 * time.Second
+	viewBytesDefault      = 64 << 20
+	viewBytesMin          = 1 << 20
+	// fileBytesMax limits a file with a password, a key or certificates.
+	fileBytesMax = 4 << 20
+)
+
+// Binding selects the leases that are bound to their connection (S-13).
+type Binding string
+
+// The values of FOLKMOOT_BIND_LEASES.
+const (
+	BindNone          Binding = "none"
+	BindRegistrations Binding = "registrations"
+	BindAll           Binding = "all"
+)
+
+// Options configures a [Store]. The root package documents each field at its option.
+type Options struct {
+	Endpoints []string
+	User      string
+	// Password is called for each login.
+	Password func() (string, error)
+	// PasswordRotates is set if a refused password may be replaced soon (C-12).
+	PasswordRotates bool
+	// TLS is called for each new connection.
+	TLS            func() (*tls.Config, error)
+	Dial           func(ctx context.Context, address string) (net.Conn, error)
+	Etcd           *clientv3.Client
+	Namespace      string
+	RequestTimeout time.Duration
+	Binding        Binding
+	ViewBytesMax   int
+	Logger         *slog.Logger
+	MeterProvider  metric.MeterProvider
+
+	resolver resolver
+}
+
+func variable(name string) string { return os.Getenv("FOLKMOOT_" + name) }
+
+// complete checks the options, and fills in the variables and defaults.
+func (o *Options) complete() error {
+	o.Logger = cmp.Or(o.Logger, slog.Default())
+	o.RequestTimeout = cmp.Or(o.RequestTimeout, requestTimeoutDefault)
+	if o.resolver == nil {
+		o.resolver = net.DefaultResolver
+	}
+
+	o.Binding = cmp.Or(o.Binding, Binding(variable("BIND_LEASES")), BindRegistrations)
+	if o.Binding != BindNone && o.Binding != BindRegistrations && o.Binding != BindAll {
+		return Invalid("invalid FOLKMOOT_BIND_LEASES or WithBindLeases, expected none, registrations or all value=%q", o.Binding)
+	}
+
+	if text := variable("MAX_VIEW_BYTES"); text != "" && o.ViewBytesMax == 0 {
+		bytes, err := strconv.Atoi(text)
+		if err != nil || bytes < viewBytesMin {
+			return Invalid("invalid FOLKMOOT_MAX_VIEW_BYTES, expected a number from %d value=%q", viewBytesMin, text)
+		}
+		o.ViewBytesMax = bytes
+	}
+	o.ViewBytesMax = cmp.Or(o.ViewBytesMax, viewBytesDefault)
+
+	if o.Etcd != nil {
+		return o.checkEtcd()
+	}
+	if o.Endpoints == nil {
+		o.Endpoints = []string{variable("ENDPOINTS")}
+	}
+	return cmp.Or(o.completeCredentials(), o.completeTLS())
+}
+
+func (o *Options) checkEtcd() error {
+	if o.Endpoints != nil || o.Password != nil || o.TLS != nil || o.Dial != nil {
+		return Invalid("an etcd client has its own endpoints, credentials, TLS and dialer, remove these options")
+	}
+	if o.Etcd.ActiveConnection() == nil || o.Etcd.Ctx().Err() != nil {
+		return Invalid("etcd client has no connection, pass an open one from clientv3.New")
+	}
+	// The recipes would bypass the wrapper, and so write outside of its namespace.
+	if reflect.TypeOf(o.Etcd.KV) != reflect.TypeOf(clientv3.NewKVFromKVClient(nil, nil)) {
+		return Invalid("KV of the etcd client is wrapped, pass a plain client and use WithNamespace")
+	}
+	o.Endpoints = o.Etcd.Endpoints()
+	return nil
+}
+
+// SetPassword sets credentials that do not change.
+func (o *Options) SetPassword(user, password string) {
+	o.User = user
+	o.PasswordRotates = false
+	o.Password = func() (string, error) { return password, nil }
+}
+
+// SetPasswordFile sets credentials whose password is the first line of a file.
+func (o *Options) SetPasswordFile(user, path string) {
+	o.User = user
+	o.PasswordRotates = true
+	o.Password = func() (string, error) {
+		text, err := readFile(path)
+		if err != nil {
+			return "", Errorf(AuthFailed, "cannot read the password file: %v", err)
+		}
+
+		line, _, _ := strings.Cut(string(text), "\n")
+		line = strings.TrimSuffix(line, "\r")
+		if line == "" {
+			return "", Errorf(AuthFailed, "the password file is empty")
+		}
+		return line, nil
+	}
+}
+
+func (o *Options) completeCredentials() error {
+	user := variable("USER")
+	name, password, hasPassword := strings.Cut(user, ":")
+	switch {
+	case o.Password != nil:
+	// Options replace all variables of their group.
+	case variable("PASSWORD") != "":
+		o.SetPassword(user, variable("PASSWORD"))
+	case hasPassword:
+		o.SetPassword(name, password)
+	case variable("PASSWORD_FILE") != "":
+		o.SetPasswordFile(user, variable("PASSWORD_FILE"))
+	case user != "":
+		return Invalid("FOLKMOOT_USER has no password, set FOLKMOOT_PASSWORD or FOLKMOOT_PASSWORD_FILE")
+	}
+
+	if o.Password != nil && o.User == "" {
+		return Invalid("password given without a user, pass one or set FOLKMOOT_USER")
+	}
+	return nil
+}
+
+func (o *Options) completeTLS() error {
+	if o.TLS == nil {
+		isInsecure, err := strconv.ParseBool(cmp.Or(variable("INSECURE_TRANSPORT"), "true"))
+		if err != nil {
+			return Invalid("invalid FOLKMOOT_INSECURE_TRANSPORT, expected true or false")
+		}
+		if isInsecure && cmp.Or(variable("CACERT"), variable("CERT"), variable("KEY")) == "" {
+			return nil
+		}
+		o.SetTLSFiles(variable("CACERT"), variable("CERT"), variable("KEY"))
+	}
+	_, err := o.TLS()
+	return err
+}
+
+// SetTLSFiles enables TLS. Each argument is a path, PEM text, or empty.
+func (o *Options) SetTLSFiles(authorities, certificate, key string) {
+	o.TLS = func() (*tls.Config, error) {
+		roots, rootsErr := loadAuthorities(authorities)
+		identity, identityErr := loadIdentity(certificate, key)
+		return &tls.Config{RootCAs: roots, Certificates: identity}, cmp.Or(rootsErr, identityErr)
+	}
+}
+
+func loadAuthorities(source string) (*x509.CertPool, error) {
+	if source == "" {
+		return nil, nil
+	}
+	text, err := readPEM("trusted authorities", source)
+	if err != nil {
+		return nil, err
+	}
+
+	roots := x509.NewCertPool()
+	if !roots.AppendCertsFromPEM(text) {
+		return nil, Invalid("trusted authorities contain no certificate, expected PEM")
+	}
+	return roots, nil
+}
+
+func loadIdentity(certificate, key string) ([]tls.Certificate, error) {
+	if certificate == "" && key == "" {
+		return nil, nil
+	}
+	if certificate == "" || key == "" {
+		return nil, Invalid("client certificate is incomplete, pass both files or set both FOLKMOOT_CERT and FOLKMOOT_KEY")
+	}
+
+	certificateText, certificateErr := readPEM("client certificate", certificate)
+	keyText, keyErr := readPEM("client key", key)
+	if err := cmp.Or(certificateErr, keyErr); err != nil {
+		return nil, err
+	}
+	identity, err := tls.X509KeyPair(certificateText, keyText)
+	if err != nil {
+		return nil, Invalid("invalid client certificate or key: %v", err)
+	}
+	return []tls.Certificate{identity}, nil
+}
+
+func readPEM(noun, source string) ([]byte, error) {
+	if strings.Contains(source, "-----BEGIN") {
+		return []byte(source), nil
+	}
+	text, err := readFile(source)
+	if err != nil {
+		return nil, Invalid("cannot read the %s: %v", noun, err)
+	}
+	return text, nil
+}
+
+// readFile leaves the path out of its errors, because it may be the secret itself (C-11).
+func readFile(path string) ([]byte, error) {
+	file, err := os.Open(path)
+	if err != nil {
+		return nil, errors.Unwrap(err)
+	}
+	defer file.Close()
+
+	text, err := io.ReadAll(io.LimitReader(file, fileBytesMax+1))
+	if len(text) > fileBytesMax {
+		return nil, errors.New("file exceeds 4 MiB")
+	}
+	return text, errors.Unwrap(err)
+}

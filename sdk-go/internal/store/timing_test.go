@@ -1,0 +1,269 @@
+package store
+
+import (
+	"context"
+	"os"
+	"path/filepath"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.opentelemetry.io/otel/propagation"
+	"google.golang.org/grpc/metadata"
+)
+
+func TestC1_C2_ASilentMemberFailsOneWriteAndReturnsWhenItResponds(t *testing.T) {
+	withCluster(t, 3, Options{}, func(t *testing.T, c *fakeCluster) {
+		silent := c.members[0]
+		silent.delay.Store(forever)
+		for range 30 {
+			if err := c.put(); err != nil {
+				equal(t, fails(t, err, DeadlineExceeded).MaybeApplied, true)
+			}
+			time.Sleep(time.Second)
+		}
+		equal(t, silent.puts.Swap(0), 1)
+		equal(t, c.members[1].puts.Load()+c.members[2].puts.Load(), 29)
+		equal(t, c.LostResponses(), 1)
+
+		silent.delay.Store(0)
+		time.Sleep(time.Minute)
+		for range 30 {
+			equal(t, c.put(), nil)
+		}
+		equal(t, silent.puts.Load(), 10)
+		equal(t, c.warnings(), "[]")
+	})
+}
+
+func TestC5_AViewReportsARestoredStoreWithoutAnotherCall(t *testing.T) {
+	withCluster(t, 1, Options{}, func(t *testing.T, c *fakeCluster) {
+		c.revision.Store(9)
+		view := must(c.OpenView(t.Context(), Key("k"), nil))
+		session := c.session(false)
+		c.members[0].stop()
+		c.revision.Store(3)
+		c.members[0].start()
+
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		for must(view.Next(ctx)).Kind != Reset {
+		}
+		equal(t, must(view.Next(ctx)).Put[0].ModRevision, 3)
+		fails(t, session.Check(), SessionLost)
+	})
+}
+
+func TestC6_S2b_W7_StreamsFindTheOnlyWorkingMember(t *testing.T) {
+	withCluster(t, 3, Options{}, func(t *testing.T, c *fakeCluster) {
+		session := c.session(false)
+		watch := must(c.Watch(t.Context(), Key("k"), WatchOptions{}))
+		for round := range 9 {
+			for i, m := range c.members {
+				role := (i + round) % len(c.members)
+				m.isLeaderless.Store(role == 2)
+				m.delay.Store(map[int]int64{1: forever}[role])
+			}
+			c.watchedFrom.Store(0)
+			time.Sleep(time.Minute)
+
+			equal(t, session.Check(), nil)
+			// The member that has worked in the last round is silent now.
+			equal(t, round == 0 || c.watchedFrom.Load() != 0, true)
+		}
+		watch.Close()
+	})
+}
+
+func TestC7_C12_LoginsAreSharedAndFollowThePasswordFile(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "password")
+	write := func(text string) { equal(t, os.WriteFile(path, []byte(text), 0o600), nil) }
+	t.Setenv("FOLKMOOT_USER", "app")
+	t.Setenv("FOLKMOOT_PASSWORD_FILE", path)
+
+	withCluster(t, 1, Options{}, func(t *testing.T, c *fakeCluster) {
+		write("first\r\nrest")
+		c.password.Store(new("first"))
+		var calls sync.WaitGroup
+		for range 20 {
+			calls.Go(func() { must(c.Put(t.Context(), "k", "")) })
+		}
+		calls.Wait()
+		equal(t, c.logins.Swap(0), 1)
+
+		c.password.Store(new("second"))
+		write("")
+		equal(t, fails(t, c.put(), Unavailable).MaybeApplied, false)
+
+		write("wrong")
+		fails(t, c.put(), AuthFailed)
+		fails(t, c.put(), AuthFailed)
+		equal(t, c.logins.Load(), 1)
+
+		write("second")
+		equal(t, c.put(), nil)
+	})
+}
+
+func TestC8_AResponseThatDoesNotMatchItsRequestIsAnError(t *testing.T) {
+	withCluster(t, 1, Options{}, func(t *testing.T, c *fakeCluster) {
+		read := clientv3.OpGet("k")
+		fails(t, errorOf(c.Get(t.Context(), "other")), Internal)
+		fails(t, errorOf(c.Txn(t.Context()).Then(read).Commit()), Internal)
+		fails(t, errorOf(c.Txn(t.Context()).Then(read, read).Commit()), Internal)
+		fails(t, errorOf(c.Txn(t.Context()).If(clientv3.Cmp{}).Commit()), InvalidArgument)
+	})
+}
+
+func TestC14_C15_ALongOutageIsLoggedOnceAndDelaysNoLaterCall(t *testing.T) {
+	withCluster(t, 1, Options{}, func(t *testing.T, c *fakeCluster) {
+		view := must(c.OpenView(t.Context(), Key("k"), nil))
+		c.session(false).Hold("lock", "report")
+		c.members[0].stop()
+		equal(t, must(view.Next(t.Context())).Kind, Stale)
+		time.Sleep(10 * time.Minute)
+
+		c.members[0].start()
+		back := time.Now()
+		equal(t, c.put(), nil)
+		equal(t, time.Since(back) < time.Second, true)
+		equal(t, must(view.Next(t.Context())).Kind, Fresh)
+		equal(t, time.Since(back) <= backoffMax, true)
+		equal(t, c.warnings(), `["store unavailable, retrying" "lock lost" "store available again"]`)
+	})
+}
+
+func TestC16_OnlyTheRequestsOfACallCarryItsTrace(t *testing.T) {
+	const parent = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"
+	withCluster(t, 1, Options{}, func(t *testing.T, c *fakeCluster) {
+		ctx := propagation.TraceContext{}.Extract(t.Context(), propagation.MapCarrier{"traceparent": parent})
+		ctx = metadata.AppendToOutgoingContext(ctx, "authorization", "for another server")
+		must(c.OpenSession(ctx, SessionOptions{}))
+		equal(t, c.headers.Load().Get("traceparent")[0], parent)
+		equal(t, len(c.headers.Load().Get("authorization")), 0)
+
+		time.Sleep(time.Second)
+		equal(t, len(c.headers.Load().Get("traceparent")), 0)
+	})
+}
+
+func TestS2_W9_SessionsAndWatchesShareStreamsAndLeaveNone(t *testing.T) {
+	withCluster(t, 1, Options{}, func(t *testing.T, c *fakeCluster) {
+		var closers []func()
+		for range streamLeasesMax + 1 {
+			closers = append(closers, c.session(false).Detach)
+		}
+		for range streamWatchesMax + 1 {
+			closers = append(closers, must(c.Watch(t.Context(), Key("k"), WatchOptions{From: 2})).Close)
+		}
+		time.Sleep(fakeTTL / 2)
+		equal(t, c.streams.Load(), 4)
+		equal(t, c.keepalives.Load(), 2*(streamLeasesMax+1))
+
+		for _, end := range closers {
+			end()
+		}
+		time.Sleep(3 * linger)
+		equal(t, c.streams.Load(), 0)
+		equal(t, c.revokes.Load(), 0)
+	})
+}
+
+func TestS3_S5_S7_TheDeadlineCountsFromTheSendingAndIsFinal(t *testing.T) {
+	withCluster(t, 1, Options{}, func(t *testing.T, c *fakeCluster) {
+		session := c.session(false)
+		sent := time.Now().Add(connectDelay)
+		c.members[0].delay.Store(int64(3 * time.Second))
+		time.Sleep(time.Second)
+		c.members[0].delay.Store(forever)
+
+		time.Sleep(fakeTTL / 2)
+		state, _ := session.State()
+		equal(t, state, StateSuspended)
+		<-session.Context().Done()
+		equal(t, time.Since(sent), 29400*time.Millisecond)
+
+		session.acknowledged(instantNow(), fakeTTL)
+		fails(t, session.Check(), SessionLost)
+		synctest.Wait()
+		equal(t, c.revokes.Load(), 1)
+	})
+}
+
+func TestS4_TheSleepOfTheMachineCounts(t *testing.T) {
+	withCluster(t, 1, Options{}, func(t *testing.T, c *fakeCluster) {
+		session := c.session(false)
+		session.mu.Lock()
+		session.renewed.boot -= fakeTTL
+		session.mu.Unlock()
+		fails(t, session.Check(), SessionLost)
+	})
+}
+
+func TestS11_ACancelledOpeningRevokesItsLeaseBeforeTheClose(t *testing.T) {
+	withCluster(t, 1, Options{}, func(t *testing.T, c *fakeCluster) {
+		open := c.session(false)
+		c.members[0].delay.Store(int64(cleanupMax / 2))
+		ctx, cancel := context.WithTimeout(t.Context(), time.Millisecond)
+		defer cancel()
+		fails(t, errorOf(c.OpenSession(ctx, SessionOptions{})), DeadlineExceeded)
+
+		c.Close()
+		equal(t, c.revokes.Load(), 1)
+		fails(t, context.Cause(open.Context()), Closed)
+		fails(t, c.put(), Closed)
+	})
+}
+
+func TestS13_ABoundLeaseIsRenewedTwiceASecondAfterItsConnectionBroke(t *testing.T) {
+	withCluster(t, 1, Options{}, func(t *testing.T, c *fakeCluster) {
+		c.session(true)
+		equal(t, len(c.headers.Load().Get("folkmoot-bind")), 1)
+		equal(t, c.keepalives.Swap(0), 1)
+
+		c.members[0].stop()
+		c.members[0].start()
+		for range hurryFor / hurryInterval {
+			time.Sleep(hurryInterval)
+			equal(t, c.keepalives.Swap(0), 1)
+		}
+		time.Sleep(hurryFor)
+		equal(t, c.keepalives.Load(), 1)
+	})
+}
+
+func TestW6_TheRevisionOfAQuietWatchAdvances(t *testing.T) {
+	withCluster(t, 1, Options{}, func(t *testing.T, c *fakeCluster) {
+		must(c.Watch(t.Context(), Key("k"), WatchOptions{}))
+		synctest.Wait()
+		c.revision.Store(50)
+		time.Sleep(progressInterval + time.Second)
+
+		c.members[0].stop()
+		c.members[0].start()
+		time.Sleep(time.Second)
+		equal(t, c.watchedFrom.Load(), 51)
+	})
+	for version, isOrdered := range map[string]bool{"3.4.30": false, "3.4.31": true, "3.5.12": false, "3.5.13": true, "": false} {
+		equal(t, hasOrderedProgress(version), isOrdered)
+	}
+}
+
+func TestW8_ASlowConsumerIsBoundedAndMissesNothing(t *testing.T) {
+	const revisions = 3 * queuedBatchesMax
+	withCluster(t, 1, Options{}, func(t *testing.T, c *fakeCluster) {
+		c.revision.Store(revisions)
+		slow := must(c.Watch(t.Context(), Key("k"), WatchOptions{From: 1}))
+		fast := must(c.Watch(t.Context(), Key("k"), WatchOptions{From: 1}))
+		synctest.Wait()
+		equal(t, len(slow.queue), queuedBatchesMax)
+
+		for _, watch := range []*Watch{fast, slow} {
+			for before := range int64(revisions) {
+				equal(t, must(watch.Next(t.Context())).Revision, before+1)
+			}
+		}
+	})
+}
