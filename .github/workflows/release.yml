@@ -148,7 +148,7 @@ jobs:
     runs-on: ubuntu-24.04
     environment: release
     permissions:
-      contents: write # the release
+      contents: write # the release, and the tag of the Go module
       packages: write # the image and the chart
       attestations: write # the provenance
       id-token: write # the certificates of Sigstore

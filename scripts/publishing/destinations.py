@@ -18,7 +18,7 @@ from .contents import GEM_VERSION, IS_CANDIDATE, SUMS, TAG, VERSION, Failure, pa
 # No address has a default, so that a rehearsal cannot reach a public registry. GitHub sets those with its name.
 SETTINGS = """
     OCI_URL MAVEN_URL MAVEN_UPLOAD_URL PYPI_URL PYPI_UPLOAD_URL NPM_URL CRATES_URL CRATES_UPLOAD_URL GEMS_URL
-    GITHUB_API_URL GITHUB_SERVER_URL GITHUB_REPOSITORY GITHUB_ACTOR
+    GITHUB_API_URL GITHUB_SERVER_URL GITHUB_REPOSITORY GITHUB_ACTOR GITHUB_SHA
 """.split()
 
 
@@ -234,6 +234,35 @@ class Gems(Destination):
     def upload(self, files):
         for file in files:
             run("gem", "push", "--host", environ["GEMS_URL"], file, GEM_HOST_API_KEY=environ["GEMS_TOKEN"])
+
+
+class GoModule:
+    """The tag from which Go's proxies take the module in sdk-go. Offers the methods of a `Destination`."""
+
+    name = "GoModule"
+    tag = f"sdk-go/{TAG}"
+
+    def __init__(self):
+        self.url = f"{environ['GITHUB_API_URL']}/repos/{environ['GITHUB_REPOSITORY']}/git"
+        self.authorization = f"Bearer {environ['GITHUB_TOKEN']}"
+        self.commit = environ["GITHUB_SHA"]
+
+    def missing(self):
+        reference = request(f"{self.url}/ref/tags/{self.tag}", authorization=self.authorization)
+        if not reference:
+            return [self.tag]
+        # Go's checksum database keeps the first content of a version forever, so the tag must never move.
+        if json.loads(reference)["object"]["sha"] != self.commit:
+            raise Failure(f"another commit is already published: release a new version tag={self.tag}")
+        return []
+
+    def upload(self, _missing):
+        body = json.dumps({"ref": f"refs/tags/{self.tag}", "sha": self.commit}).encode()
+        request(f"{self.url}/refs", "POST", body, self.authorization, "application/json")
+
+    def confirm(self):
+        wait_for(f"GitHub serves the tag {self.tag}", lambda: not self.missing())
+        say(f"published registry={self.name} tag={self.tag}")
 
 
 class GitHub(Destination):

@@ -94,6 +94,7 @@ class Registries:
             **dict.fromkeys(["MAVEN_TOKEN", "CRATES_TOKEN", "GEMS_TOKEN", "GITHUB_TOKEN"], self.token),
             "MAVEN_URL": f"{server.url}/maven",
             "GITHUB_REPOSITORY": "folkmoot/folkmoot",
+            "GITHUB_SHA": run("git", "rev-parse", "HEAD").strip(),
             # gh uses plain HTTP only for this name, and only on port 80, so a proxy supplies the port.
             "GITHUB_SERVER_URL": "http://github.localhost",
             "GH_TELEMETRY": "false",

@@ -25,7 +25,7 @@ from runner import Runner, bootstrap
 RUNNER = "ubuntu-24.04"
 # The job `packages` cross-compiles the SDKs for aarch64, but not the server.
 OF_OTHER_MACHINES = re.compile(r"darwin|macosx|win32|win_|arm64\.|cli.*(arm64|aarch64)")
-SET_BY_GITHUB = ["GITHUB_API_URL", "GITHUB_SERVER_URL", "GITHUB_REPOSITORY", "GITHUB_ACTOR"]
+SET_BY_GITHUB = ["GITHUB_API_URL", "GITHUB_SERVER_URL", "GITHUB_REPOSITORY", "GITHUB_ACTOR", "GITHUB_SHA"]
 NEEDING_GITHUB = {"actions/attest-build-provenance", "actions/cache/restore", "actions/cache/save"}
 
 

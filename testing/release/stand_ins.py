@@ -1,4 +1,4 @@
-"""One HTTP server in place of crates.io, RubyGems, Maven Central and GitHub's releases.
+"""One HTTP server in place of crates.io, RubyGems, Maven Central and GitHub's releases and tags.
 
 It implements the documented requests, and like the originals it needs a token and never replaces a version. It shows
 that clients can install the uploads. It cannot show that the originals accept them.
@@ -23,6 +23,7 @@ from commands import run
 
 CRATES_IO = "https://github.com/rust-lang/crates.io-index"
 RELEASES = "/repos/folkmoot/folkmoot/releases"
+GIT = "/repos/folkmoot/folkmoot/git"
 # https://central.sonatype.org/publish/requirements/
 POM_FIELDS = ["name", "description", "url", "licenses", "developers", "scm/{*}connection", "scm/{*}url"]
 
@@ -44,6 +45,7 @@ class StandIns(http.server.ThreadingHTTPServer):
             "POST /api/v1/publisher/status": lambda _, id: self.deployments[int(id)],
             # gh verifies the tag with this query.
             "POST /graphql": lambda _: {"data": {"repository": {"ref": {"id": "tag"}}}},
+            f"POST {GIT}/refs": self.add_tag,
             f"POST {RELEASES}": self.add_draft,
             "POST /draft": self.add_asset,
             "PATCH /draft": self.publish_draft,
@@ -115,6 +117,13 @@ class StandIns(http.server.ThreadingHTTPServer):
         except (AssertionError, OSError) as error:
             self.deployments.append({"deploymentState": "FAILED", "errors": str(error)})
         return len(self.deployments) - 1
+
+    def add_tag(self, request):
+        wanted = json.loads(request.body)
+        assert wanted["ref"].startswith("refs/tags/")
+        reference = {"ref": wanted["ref"], "object": {"type": "commit", "sha": wanted["sha"]}}
+        self.store(f"{GIT}/ref/{wanted['ref'].removeprefix('refs/')}", json.dumps(reference).encode())
+        return reference
 
     def add_draft(self, request):
         url = "http://api.github.localhost/draft"

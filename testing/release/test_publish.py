@@ -145,6 +145,12 @@ def test_a_second_build_of_a_published_version_is_refused(published, copy, kind)
     assert ("registry=GitHub" in output) == (kind == "DEBS")
 
 
+def test_the_go_module_has_a_tag_that_never_moves(published, files):
+    [reference] = published.served.glob(f"repos/*/*/git/ref/tags/sdk-go/{TAG}")
+    assert json.loads(reference.read_text())["object"]["sha"] == published.variables["GITHUB_SHA"]
+    assert "another commit is already published" in refusal(published, files, GITHUB_SHA="0" * 40)
+
+
 def check_command(program):
     assert run(program, "--version") == run(FOLKMOOT, "--version")
 
