@@ -85,12 +85,14 @@ pub(crate) async fn grant(connections: &Connections, ttl: Duration, id: i64) -> 
 async fn keep_alive_at_any(connections: &Connections, id: i64) -> Result<pb::LeaseKeepAliveResponse> {
     let mut avoid = None;
     let mut token_renewals = 0;
+    let mut was_unanswered = false;
     // Time out each attempt, so that the lease does not expire while waiting on an unresponsive member. The member
     // might merely be slow, so each attempt waits longer than the last.
     let mut attempt_timeout = connections.options.request_timeout / FIRST_ATTEMPT_DIVISOR;
 
     loop {
         let (index, link) = connections.pick(avoid);
+        let link = if was_unanswered { connections.fresh_link(index) } else { link };
         let token = connections.current_token();
         let response = keep_alive_once(connections, link.channel.clone(), id, &token);
         match tokio::time::timeout(attempt_timeout, response).await {
@@ -118,6 +120,7 @@ async fn keep_alive_at_any(connections: &Connections, id: i64) -> Result<pb::Lea
             Err(_) => {
                 connections.failed(index);
                 attempt_timeout *= 2;
+                was_unanswered = true;
             }
         }
 

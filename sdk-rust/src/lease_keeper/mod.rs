@@ -409,7 +409,7 @@ impl Stream {
             let other_members: HashSet<_> =
                 (0..fallback_count).map(|_| self.connections.pick(Some(connection.index)).0).collect();
             for index in other_members {
-                let renewal = renew_at(self.connections.clone(), entry.deadline.clone(), index);
+                let renewal = renew_at(self.connections.clone(), entry.deadline.clone(), index, is_hurrying);
                 let events = self.event_sender.clone();
                 let event = (connection.number, ConnectionEvent::RenewedElsewhere(*lease));
                 self.connections.handle.spawn(async move {
@@ -618,8 +618,14 @@ fn response_timeout(deadline: &LeaseDeadline) -> Duration {
 }
 
 /// Renews a lease once at one member, on a stream of its own. Returns whether the member has responded.
-async fn renew_at(connections: Arc<Connections>, deadline: Arc<LeaseDeadline>, index: usize) -> bool {
-    let link = connections.link(index);
+async fn renew_at(
+    connections: Arc<Connections>,
+    deadline: Arc<LeaseDeadline>,
+    index: usize,
+    is_hurrying: bool,
+) -> bool {
+    // The grace of a bound lease leaves no time for a handshake.
+    let link = if is_hurrying { connections.link(index) } else { connections.fresh_link(index) };
     let sent = BootInstant::now();
     let time_left = deadline.instant().since(sent);
     let token = connections.current_token();

@@ -1,6 +1,6 @@
 //! The state that all clones of a client share: connections, health of the members, token, revisions seen.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 use std::future::Future;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
@@ -37,6 +37,8 @@ use crate::trace::{self, TraceParent};
 const ATTEMPT_MIN: Duration = Duration::from_secs(1);
 /// A serializable read fails after more stale responses than this for each member.
 const STALE_ROUNDS_MAX: usize = 2;
+/// Calls that need a new connection within this time share one.
+const FRESH_LINK_AGE_MAX: Duration = Duration::from_secs(1);
 const NO_RESPONSE: &str = "no response from the member in time";
 
 /// The state of a client in one process.
@@ -52,6 +54,8 @@ pub(crate) struct Connections {
     /// for the client's lifetime.
     links: RwLock<Vec<Arc<Link>>>,
     pool: Mutex<Pool>,
+    /// The newest result of [`Self::fresh_link`] for each member, and when it was created.
+    fresh_links: Mutex<HashMap<usize, (Weak<Link>, Instant)>>,
     /// Decides which members the client uses. Must be locked before `links` and `pool`.
     roster: Mutex<Roster>,
     /// Result of the last DNS lookup of the endpoints. It is an error only if the client has no members to use.
@@ -98,6 +102,7 @@ impl Connections {
             dialer,
             links: RwLock::new(links),
             pool,
+            fresh_links: Mutex::default(),
             roster,
             last_lookup: watch::Sender::new(None),
             lookup_trigger: Arc::default(),
@@ -310,6 +315,24 @@ impl Connections {
 
     pub fn link(&self, index: usize) -> Arc<Link> {
         self.links.read()[index].clone()
+    }
+
+    /// Returns a new connection to a member, which closes when it is dropped. A firewall can silently forget all open
+    /// connections, and a ping detects that too late for a lease (S-2b).
+    pub fn fresh_link(&self, index: usize) -> Arc<Link> {
+        let usual = self.link(index);
+        let mut fresh_links = self.fresh_links.lock();
+        if let Some((link, created)) = fresh_links.get(&index)
+            && created.elapsed() < FRESH_LINK_AGE_MAX
+            && let Some(link) = link.upgrade()
+        {
+            return link;
+        }
+
+        let _entered = self.handle.enter();
+        let link = self.dialer.link(&usual.target).map_or(usual, Arc::new);
+        fresh_links.insert(index, (Arc::downgrade(&link), Instant::now()));
+        link
     }
 
     /// Returns the index of the member at this endpoint.
