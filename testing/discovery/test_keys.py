@@ -1,7 +1,10 @@
 """An agent with `--kv-writes`: the cases that no comparison with Consul can show."""
 
+import contextlib
 import json
 import random
+import socket
+import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 
@@ -40,6 +43,62 @@ def start_agent(stage, node, port, *flags):
     agent = stage.start(node, *stage.client, "agent", "--dns-listen=off", "--xds-listen=off", *own, *flags)
     until(lambda: request(port, "/readyz").status == 200)
     return agent
+
+
+class Relay:
+    """Forwards the agent's connections to the store. It calls `on_request` before it forwards the agent's bytes."""
+
+    def __init__(self, stage):
+        self.on_request = lambda _data: None
+        self.alive = set()
+        self.listener = stage.enter_context(socket.create_server(("127.0.0.1", 0)))
+        stage.client[-1] = f"127.0.0.1:{self.listener.getsockname()[1]}"
+        threading.Thread(target=self.accept, args=[stage], daemon=True).start()
+
+    def accept(self, stage):
+        with contextlib.suppress(OSError):
+            while True:
+                agent = stage.enter_context(self.listener.accept()[0])
+                store = stage.enter_context(socket.create_connection(("127.0.0.1", stage.client_port)))
+                self.alive.add(agent)
+                for ends in [(agent, store), (store, agent)]:
+                    threading.Thread(target=self.forward, args=[agent, *ends], daemon=True).start()
+
+    def forward(self, agent, source, target):
+        with contextlib.suppress(OSError):
+            while (data := source.recv(1 << 16)) and agent in self.alive:
+                if source is agent:
+                    self.on_request(data)
+                target.sendall(data)
+
+
+def test_a_write_without_cas_loses_no_race_against_other_values(stage):
+    relay = Relay(stage)
+    stage.start_agent(*WRITES)
+    holder = session(stage)
+    relay.on_request = lambda data: b"consul/busy" in data and stage.store.put("consul/busy", "other")
+
+    for query in ["", "flags=1", f"acquire={holder}", "", f"release={holder}"]:
+        assert put(stage, f"busy?{query}").body is True
+    assert put(stage, f"busy?cas={row(stage, 'busy')['ModifyIndex']}").body is False
+    assert stage.api("/v1/kv/busy", method="DELETE").body is True
+
+
+@pytest.mark.soak
+def test_s_2b_silently_dead_connections_cost_no_lock_and_no_instance(stage):
+    relay = Relay(stage)
+    stage.start_agent(*WRITES, "--ttl=12")
+    stage.register(Name="db")
+    holder = hold(stage, "lock")
+    until(lambda: stage.metric("locks") == 1)
+    before = stage.store.keys()
+
+    relay.alive.clear()
+    stage.store.put("timer", "", lease=stage.store.call("lease/grant", TTL=25)["ID"])
+    until(lambda: b64("timer") not in [record["key"] for record in stage.store.keys()])
+    assert stage.store.keys() == before
+    until(lambda: stage.api("/v1/kv/lock").status == 200)
+    assert row(stage, "lock")["Session"] == holder
 
 
 @pytest.mark.parametrize("stage", STORES, indirect=True)

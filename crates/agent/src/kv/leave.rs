@@ -12,6 +12,7 @@ const CONCURRENT_ENDS: usize = 16;
 impl Store {
     /// Ends all sessions of this node, also those without `serfHealth`, and releases their locks.
     pub async fn leave(&self) -> Result<()> {
+        *self.has_departed.write().await = true;
         let caller = &self.own_caller();
         let all_of = |folder: Folder| Selection { ranges: vec![folder.key("")], ..Selection::default() };
 

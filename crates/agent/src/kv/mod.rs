@@ -25,7 +25,7 @@ use std::time::Duration;
 use folkmoot_client::{Client, ErrorKind, Txn, TxnResponse};
 use http::StatusCode;
 use parking_lot::Mutex;
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Notify, RwLock, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 
 pub use self::changes::Changes;
@@ -52,8 +52,6 @@ const LARGE_DIVISOR: usize = 64;
 const LARGE_SNAPSHOTS: Width = Width { subject: 1, owner: 2, all: 3 };
 const READS: Width = Width { subject: 8, owner: 24, all: 32 };
 const WRITES: Width = Width { subject: 16, owner: 48, all: 64 };
-/// Concurrent writes of one key would only make each other start again. [`WRITES`] bounds their total.
-const WRITES_OF_KEY: Width = Width { subject: 1, owner: 1 << 20, all: 1 << 20 };
 /// Renewals have their own turns, so that no other flood can end a session.
 const RENEWALS: Width = Width { subject: 2, owner: 24, all: 32 };
 
@@ -131,9 +129,10 @@ pub struct Store {
     live: Mutex<Live>,
     /// Starts a sweep of this node's sessions and locks.
     sweep_due: Notify,
+    /// Each creation of a session holds a read lock, so that none ends after the node has left.
+    has_departed: RwLock<bool>,
     reads: Turns,
     writes: Turns,
-    writes_of_key: Turns,
     renewals: Turns,
     large_snapshots: Turns,
 }
@@ -151,9 +150,9 @@ impl Store {
             is_cut_off: watch::Sender::default(),
             live: Mutex::default(),
             sweep_due: Notify::new(),
+            has_departed: RwLock::default(),
             reads: Turns::new(READS),
             writes: Turns::new(WRITES),
-            writes_of_key: Turns::new(WRITES_OF_KEY),
             renewals: Turns::new(RENEWALS),
             large_snapshots: Turns::new(LARGE_SNAPSHOTS),
         })
@@ -174,11 +173,10 @@ impl Store {
     /// Applies all operations or none. Also returns the snapshot, whose turn must last while the rows are in memory.
     pub async fn transact(&self, caller: &Caller, operations: &[Operation]) -> Result<(Outcome, Snapshot)> {
         let selection = operations::selection(operations);
-        let Some(first_write) = operations.iter().find(|operation| operation.verb.is_write()) else {
+        if !operations.iter().any(|operation| operation.verb.is_write()) {
             let snapshot = self.read(caller, &selection).await?;
             return Ok((evaluate(&snapshot, operations, 0), snapshot));
-        };
-        let key_turn = caller.turn(&self.writes_of_key, &first_write.key).await?;
+        }
         let _turn = caller.turn(&self.writes, &caller.subject).await?;
 
         let (mut snapshot, response) = loop {
@@ -194,7 +192,6 @@ impl Store {
                 break (snapshot, response);
             }
         };
-        drop(key_turn);
 
         let revision = response.header.revision;
         let has_changed = plan::has_changed(&response);

@@ -8,7 +8,7 @@ use futures_util::{StreamExt as _, stream};
 use super::layout::{Behavior, Folder, Session, encode, is_reserved};
 use super::snapshot::Selection;
 use super::{Caller, Store};
-use crate::Result;
+use crate::{Error, Result};
 
 /// Consul ends a session after twice its TTL. Patroni relies on that, and requests half the time that it needs.
 const TTL_FACTOR: u32 = 2;
@@ -31,6 +31,10 @@ impl Store {
     ) -> Result<String> {
         let _turn = caller.turn(&self.writes, &caller.subject).await?;
         self.live.lock().admit(session.share)?;
+        let has_departed = self.has_departed.read().await;
+        if *has_departed {
+            return Err(Error::unavailable("the agent is leaving, retry after its next start"));
+        }
 
         let id = random_id();
         loop {
@@ -46,7 +50,8 @@ impl Store {
             if let Some(ttl) = ttl {
                 put = put.lease(self.grant(caller, ttl * TTL_FACTOR).await?);
             }
-            if let Some(response) = self.commit(transaction.and_then(put)).await? {
+            let with_id = |error: Error| Error::new(error.status, format!("{error} session={id}"));
+            if let Some(response) = self.commit(transaction.and_then(put)).await.map_err(with_id)? {
                 self.catch_up(response.header.revision).await;
                 return Ok(id);
             }
