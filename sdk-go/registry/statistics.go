@@ -1,0 +1,139 @@
+package registry
+
+import (
+	"math"
+	"time"
+)
+
+// The estimate of an instance's load (LB-3).
+const (
+	// Each failure since the last success multiplies the load by this factor.
+	failureFactor = 10
+	// A latency decays to about a third in this idle time. Otherwise one slow call would be an instance's last.
+	latencyFadesIn = 3 * time.Second
+	// An instance counts as fast before its first response, so that it receives a call.
+	latencyMin = time.Microsecond
+	// The greatest weight of the smoothed latency against a new measurement.
+	oldLatencyWeightMax = 0.8
+)
+
+// The ejection of failing instances (LB-7).
+const (
+	failuresMax          = 5
+	ejectionStep         = 30 * time.Second
+	ejectionMax          = 5 * time.Minute
+	instancesPerEjection = 10
+
+	// The rates of success are compared in each window, if enough instances have had enough calls.
+	window         = 10 * time.Second
+	windowCallsMin = 100
+	windowHostsMin = 5
+	// An outlier's rate is more than this many standard deviations below the mean.
+	outlierDeviations = 1.9
+)
+
+// host is one run of an instance, with the statistics of this client's calls.
+type host struct {
+	// instance is replaced and never changed, so a Pick reads it without a lock.
+	instance *Instance
+	addr     string
+	// credit is the position in the round robin.
+	credit int64
+
+	openCalls      int
+	latencySeconds float64
+	lastCall       time.Time
+	failuresInRow  int
+
+	ejection        time.Duration
+	ejectedUntil    time.Time
+	windowCalls     int
+	windowSuccesses int
+}
+
+func (h *host) isEjected(now time.Time) bool { return now.Before(h.ejectedUntil) }
+
+func (h *host) successRate() float64 { return float64(h.windowSuccesses) / float64(h.windowCalls) }
+
+// freshness returns the weight of the last latency, which decays from 1 to 0. It is 0 before the first call.
+func (h *host) freshness(now time.Time) float64 {
+	return math.Exp(-now.Sub(h.lastCall).Seconds() / latencyFadesIn.Seconds())
+}
+
+// load estimates the cost of one more call.
+func (h *host) load(now time.Time) float64 {
+	latency := max(h.latencySeconds*h.freshness(now), latencyMin.Seconds())
+	// An instance that fails immediately has no open calls, and would look like the least loaded one.
+	penalty := math.Pow(failureFactor, float64(min(h.failuresInRow, failuresMax)))
+	return float64(h.openCalls+1) * latency * penalty / float64(h.instance.Weight)
+}
+
+// record counts the result of a call.
+func (p *picker) record(h *host, succeeded bool, latency time.Duration, now time.Time) {
+	if succeeded {
+		oldWeight := min(h.freshness(now), oldLatencyWeightMax)
+		h.latencySeconds = h.latencySeconds*oldWeight + latency.Seconds()*(1-oldWeight)
+		h.windowSuccesses++
+		h.failuresInRow = 0
+	} else {
+		// A quick failure does not prove that the instance is fast, but a timeout proves that it is slow.
+		h.latencySeconds = max(h.latencySeconds, latency.Seconds())
+		h.failuresInRow++
+	}
+	h.windowCalls++
+	h.lastCall = now
+
+	if h.failuresInRow >= failuresMax {
+		p.eject(h, now)
+	}
+	if !now.Before(p.windowEnd) {
+		p.ejectOutliers(now)
+		p.startWindow(now)
+	}
+}
+
+// eject takes an instance out of the balancing, for longer each time, unless too many are out.
+func (p *picker) eject(h *host, now time.Time) {
+	ejected := where(p.hosts, func(other *host) bool { return other.isEjected(now) })
+	ejectedMax := max(1, len(p.hosts)/instancesPerEjection)
+	if h.isEjected(now) || len(ejected) >= ejectedMax || len(p.hosts) == 1 {
+		return
+	}
+
+	h.failuresInRow = 0
+	h.ejection = min(h.ejection+ejectionStep, ejectionMax)
+	h.ejectedUntil = now.Add(h.ejection)
+}
+
+func (p *picker) ejectOutliers(now time.Time) {
+	busy := where(p.hosts, func(h *host) bool { return h.windowCalls >= windowCallsMin })
+	if len(busy) < windowHostsMin {
+		return
+	}
+
+	sum := 0.0
+	for _, h := range busy {
+		sum += h.successRate()
+	}
+	mean := sum / float64(len(busy))
+	squares := 0.0
+	for _, h := range busy {
+		distance := h.successRate() - mean
+		squares += distance * distance
+	}
+
+	rateMin := mean - outlierDeviations*math.Sqrt(squares/float64(len(busy)))
+	for _, h := range busy {
+		if h.successRate() < rateMin {
+			p.eject(h, now)
+		}
+	}
+}
+
+func (p *picker) startWindow(now time.Time) {
+	p.windowEnd = now.Add(window)
+	for _, h := range p.hosts {
+		h.windowCalls = 0
+		h.windowSuccesses = 0
+	}
+}
