@@ -1,0 +1,222 @@
+// Package httptransport lets net/http call the instances of a service by its name, as in "http://greeter/hello".
+//
+// A request that receives no response goes to another instance, but only if that is safe:
+//
+//   - No connection was established, so the request was not sent.
+//   - Its method is GET, HEAD, OPTIONS or TRACE, or it has the header Idempotency-Key.
+//
+// A request with a body also needs GetBody, which [http.NewRequest] sets for bodies in memory. A response is never
+// retried, but a status of 500 or above counts as a failure of the instance.
+package httptransport
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"net"
+	"net/http"
+	"strings"
+	"time"
+
+	"github.com/folkmoot/folkmoot/sdk-go/internal/store"
+	"github.com/folkmoot/folkmoot/sdk-go/registry"
+)
+
+const (
+	defaultAttempts = 3
+	// A machine that has failed stays registered until its TTL expires, and refuses no connection.
+	dialTimeout      = 3 * time.Second
+	handshakeTimeout = 10 * time.Second
+	idleTimeout      = 90 * time.Second
+	idlePerInstance  = 16
+)
+
+var errServerStatus = errors.New("instance responded with a server error")
+
+// Transport is an [http.RoundTripper] for one service. It is safe for concurrent use.
+type Transport struct {
+	instances  *registry.Balancer
+	base       http.RoundTripper
+	otherHosts http.RoundTripper
+	attempts   int
+}
+
+// Option is an option of [New].
+type Option func(*Transport)
+
+// WithAttempts sets how many instances a request tries at most. The default is 3, and 1 turns retries off.
+func WithAttempts(attempts int) Option {
+	return func(t *Transport) { t.attempts = attempts }
+}
+
+// WithBase sets the transport to the instances. Its requests have an instance in the URL, and the service in Host.
+//
+// The default uses no proxy, and requires certificates for the name of the service. With TLS, set ServerName in your
+// transport too. Otherwise it accepts the certificate of any host that a record names.
+func WithBase(base http.RoundTripper) Option {
+	return func(t *Transport) { t.base = base }
+}
+
+// WithOtherHosts sets the transport for all other hosts, such as [http.DefaultTransport] or the Transport of another
+// service. Without it, requests and redirects to them fail.
+func WithOtherHosts(next http.RoundTripper) Option {
+	return func(t *Transport) { t.otherHosts = next }
+}
+
+// New returns a transport for URLs whose host is the service of this balancer. The caller closes the balancer.
+func New(instances *registry.Balancer, options ...Option) (*Transport, error) {
+	if instances == nil {
+		return nil, store.Invalid("balancer must not be nil")
+	}
+
+	t := &Transport{instances: instances, base: defaultBase(instances.Service()), attempts: defaultAttempts}
+	for _, option := range options {
+		if option == nil {
+			return nil, store.Invalid("option of a transport must not be nil")
+		}
+		option(t)
+	}
+
+	if t.base == nil {
+		return nil, store.Invalid("base transport must not be nil")
+	}
+	if t.attempts < 1 {
+		return nil, store.Invalid("attempts must be at least 1 attempts=%d", t.attempts)
+	}
+	return t, nil
+}
+
+func defaultBase(service string) http.RoundTripper {
+	return &http.Transport{
+		DialContext:         (&net.Dialer{Timeout: dialTimeout}).DialContext,
+		TLSClientConfig:     &tls.Config{ServerName: service},
+		TLSHandshakeTimeout: handshakeTimeout,
+		ForceAttemptHTTP2:   true,
+		IdleConnTimeout:     idleTimeout,
+		MaxIdleConnsPerHost: idlePerInstance,
+	}
+}
+
+// RoundTrip sends the request to an instance. Without a usable one, the error is folkmoot.ErrNoInstances.
+func (t *Transport) RoundTrip(request *http.Request) (*http.Response, error) {
+	service := t.instances.Service()
+	if request.URL == nil || !strings.EqualFold(request.URL.Host, service) {
+		if t.otherHosts != nil {
+			return t.otherHosts.RoundTrip(request)
+		}
+		closeBody(request)
+		return nil, store.Invalid("host of the URL is not the service, write it without a port or set WithOtherHosts "+
+			"service=%q", service)
+	}
+
+	ctx := request.Context()
+	pick, err := t.instances.Pick(ctx)
+	if err != nil {
+		closeBody(request)
+		return nil, err
+	}
+
+	attempt := request.Clone(ctx)
+	tries := map[string]int{}
+	for {
+		response, failure := t.send(attempt, pick)
+		if failure == nil {
+			return response, nil
+		}
+		tries[pick.Addr()]++
+		if len(tries) == t.attempts || ctx.Err() != nil || !isSafeToRetry(request, failure) {
+			return nil, failure
+		}
+
+		// If no retry is possible, the failure explains more than the obstacle.
+		if pick = t.pickUntried(ctx, tries); pick == nil {
+			return nil, failure
+		}
+		if attempt, err = rewind(request); err != nil {
+			pick.Discard()
+			return nil, errors.Join(failure, err)
+		}
+	}
+}
+
+func (t *Transport) pickUntried(ctx context.Context, tries map[string]int) *registry.Pick {
+	pick, err := t.instances.PickRanked(ctx, func(addr string) int { return tries[addr] })
+	if err != nil {
+		return nil
+	}
+	if tries[pick.Addr()] > 0 {
+		pick.Discard()
+		return nil
+	}
+	return pick
+}
+
+// send makes one attempt, and reports its result to the balancer. It changes the request.
+func (t *Transport) send(request *http.Request, pick *registry.Pick) (*http.Response, error) {
+	if request.Host == "" {
+		request.Host = request.URL.Host
+	}
+	request.URL.Host = pick.Addr()
+
+	response, err := t.base.RoundTrip(request)
+	switch {
+	case errors.Is(request.Context().Err(), context.Canceled):
+		pick.Discard()
+	case response != nil && response.StatusCode >= http.StatusInternalServerError:
+		pick.Done(errServerStatus)
+	default:
+		pick.Done(err)
+	}
+	return response, err
+}
+
+func isSafeToRetry(request *http.Request, failure error) bool {
+	if hasBody(request) && request.GetBody == nil {
+		return false
+	}
+	if network, ok := errors.AsType[*net.OpError](failure); ok && network.Op == "dial" {
+		return true
+	}
+
+	switch request.Method {
+	case "", http.MethodGet, http.MethodHead, http.MethodOptions, http.MethodTrace:
+		return true
+	default:
+		// PUT and DELETE need the header too: the first attempt may still be applied, after the caller's next write.
+		return request.Header.Get("Idempotency-Key") != ""
+	}
+}
+
+// rewind returns a copy of the request with an unread body.
+func rewind(request *http.Request) (*http.Request, error) {
+	copied := request.Clone(request.Context())
+	if hasBody(request) {
+		body, err := request.GetBody()
+		if err != nil {
+			return nil, fmt.Errorf("body cannot be sent again: %w", err)
+		}
+		copied.Body = body
+	}
+	return copied, nil
+}
+
+func hasBody(request *http.Request) bool {
+	return request.Body != nil && request.Body != http.NoBody
+}
+
+// closeBody is the duty of a RoundTripper, even after an error.
+func closeBody(request *http.Request) {
+	if hasBody(request) {
+		_ = request.Body.Close()
+	}
+}
+
+// CloseIdleConnections closes the idle connections of the underlying transports.
+func (t *Transport) CloseIdleConnections() {
+	for _, transport := range []http.RoundTripper{t.base, t.otherHosts} {
+		if closer, ok := transport.(interface{ CloseIdleConnections() }); ok {
+			closer.CloseIdleConnections()
+		}
+	}
+}
