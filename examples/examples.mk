@@ -15,7 +15,9 @@ $(SPRING)/backend.jar: $(STARTER_JAR) $(wildcard $(LIBRARY)) $(shell find exampl
 
 spring-dev: jvm-dev $(if $(CLIENTS_READY),,$(SPRING)/backend.jar)
 
-examples-dev: setup-ruby tools python-dev node-dev spring-dev
+examples-dev: setup-ruby tools python-dev node-dev spring-dev setup-go
+	$(WITHOUT_CGO) go build -C sdk-go -o $(GO_BIN)/example-backend ../examples/gateway/backend.go
+	$(WITHOUT_CGO) go build -C sdk-go -o $(GO_BIN)/example-replica ../examples/leader-election/replica.go
 	mkdir -p examples/node_modules
 	ln -sfn ../../sdk-node examples/node_modules/folkmoot
 	ln -sfn ../../sdk-node/node_modules/fastify examples/node_modules/fastify

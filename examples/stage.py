@@ -45,6 +45,11 @@ def rust(name: str) -> list[str]:
     return [str(folder / name)]
 
 
+def go(name: str) -> list[str]:
+    """Return the command of a Go program."""
+    return [str(_target() / "go/bin" / name)]
+
+
 def python(script: str) -> list[str]:
     """Return the command of a Python program."""
     # -E ignores PYTHONUNBUFFERED. With unbuffered output, another thread's log message could land in the

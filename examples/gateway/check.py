@@ -11,7 +11,7 @@ import sys
 import time
 from contextlib import closing, suppress
 
-from stage import HERE, PATIENCE, Program, Stage, java, node, python, ruby, rust
+from stage import HERE, PATIENCE, Program, Stage, go, java, node, python, ruby, rust
 
 _spec = importlib.util.spec_from_file_location("load", HERE / "gateway/load.py")
 assert _spec is not None
@@ -22,11 +22,12 @@ _spec.loader.exec_module(_load)
 COMMANDS = {
     "python": python("gateway/backend.py"),
     "rust": rust("example-backend"),
+    "go": go("example-backend"),
     "fastify": node("gateway/backend.mjs"),
     "puma": ruby("gateway/backend.rb"),
     "spring": java("spring/backend.jar"),
 }
-BACKENDS = ("python-1", "rust-1", "fastify-1", "puma-1", "spring-1")
+BACKENDS = ("python-1", "rust-1", "go-1", "fastify-1", "puma-1", "spring-1")
 RESTARTS = int(os.environ.get("RESTARTS", "1"))
 """How often each backend is restarted."""
 
