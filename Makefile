@@ -7,7 +7,8 @@ SHELL := /bin/bash
 .DEFAULT_GOAL := help
 MAKEFLAGS += --no-print-directory
 
-export PATH := $(HOME)/.cargo/bin:$(PATH)
+# scripts/setup installs Go into the cache if the system has none that is new enough.
+export PATH := $(HOME)/.cargo/bin:$(or $(XDG_CACHE_HOME),$(HOME)/.cache)/folkmoot/go/bin:$(PATH)
 export RUSTC_WRAPPER ?= $(abspath scripts/rustc-wrapper)
 # A test must never reach the cluster of a developer's current context.
 export FOLKMOOT_CONTEXTS_FILE := /dev/null
@@ -82,13 +83,15 @@ verify: lint ffi-dev generators docs-check workflows-lint ### check lints, gener
 	scripts/test_soak.py
 	"$$(scripts/setup which-deny)" --locked check --hide-inclusion-graph bans licenses sources
 
-fix: console/node_modules/.ready generators python-sync ### format, apply lint fixes and generate code
+fix: console/node_modules/.ready generators python-sync setup-go ### format, apply lint fixes and generate code
 	scripts/version --write
 	$(PROTO_GEN)
 	$(MAKE) ffi-dev
 	$(call swift_bindings)
 	$(CARGO) clippy --release $(ALL) --all-targets --fix --allow-dirty --allow-staged
 	$(CARGO) fmt --all
+	gofmt -w sdk-go examples
+	cp testkit/member.sh sdk-go/folkmoottest/
 	$(IN_CONSOLE) npm run --silent format
 
 clean: ## delete all that cargo has built
@@ -132,5 +135,5 @@ BINDGEN := $(TARGET)/debug/folkmoot-bindgen
 
 # A file comes after the files whose variables it uses in prerequisites.
 include sdk-rust/sdk.mk sdk-python/sdk.mk sdk-node/sdk.mk crates/ffi/ffi.mk sdk-jvm/sdk.mk sdk-ruby/sdk.mk
-include sdk-swift/sdk.mk console/console.mk examples/examples.mk scripts/packages.mk testkit/testkit.mk
+include sdk-go/sdk.mk sdk-swift/sdk.mk console/console.mk examples/examples.mk scripts/packages.mk testkit/testkit.mk
 include testing/testing.mk docs/docs.mk

@@ -71,6 +71,7 @@ ACTOR_node = env PATH=$(NODE_ENV_DIR)/node_modules/.bin:$(PATH) node sdk-node/co
 ACTOR_kotlin = $(JAVA) io.folkmoot.test.KotlinActor
 ACTOR_java = $(JAVA) io.folkmoot.test.JavaActor
 ACTOR_ruby = ruby sdk-ruby/conformance/actor.rb
+ACTOR_go = $(GO_BIN)/actor
 REPORTS := $(TARGET)/conformance
 # $(call play,LANGUAGES,FLAGS) runs the scenarios on each store.
 play = $(foreach store,$(STORES),$(WITH_LIBRARY) $(CONFORMANCE) $(foreach one,$1,--adapter '$(one)=$(ACTOR_$(one))') $2 \
@@ -95,6 +96,24 @@ cancels: actors ## cancel each call that waits 1,000 times, in every SDK
 parity: actors ## run each scenario in every SDK, and compare the results
 	$(foreach language,$(LANGUAGES),$(call play,$(language)) &&) true
 	$(COMPARE_SDKS)
+
+# Go has its own implementation, so it runs all of its scenarios, and takes none from the other SDKs.
+.PHONY: go-actor go-conformance go-mixed go-cancels
+go-actor go-conformance go-mixed go-cancels: REPORTS := $(TARGET)/go/conformance
+go-actor: setup-test tools go-dev
+	mkdir -p $(REPORTS)
+
+go-conformance: go-actor ## run the scenarios in Go, against Folkmoot and etcd
+	$(call play,go)
+
+SHARED_WITH_GO := mutex/ election/ job/ shards/ registry/ config/
+# Go is the first actor of each scenario in one run, and the second in the other.
+go-mixed: go-actor python-dev node-dev ## the same with Python and Node as the other actors
+	$(call play,go python,$(SHARED_WITH_GO))
+	$(call play,node go,$(SHARED_WITH_GO))
+
+go-cancels: go-actor
+	$(call play,go,--cancels 1000 --cancel-seed $(START) cancel/)
 
 # Compares Folkmoot with the newest etcd. A third of the seeds each have users, use the JSON gateway, or run against the
 # packaged etcd.
@@ -275,7 +294,7 @@ go-recipes:
 # These tests use the harness of the examples.
 IN_RECIPES = $(IN_EXAMPLES) PYTHONPATH=. START=$(START) GO_RECIPES=$(GO_RECIPES) \
 	SPRING_CLASS_PATH=$(STARTER)/dependencies python
-recipes recipes-soak formats-soak: setup-test tools python-dev node-dev go-recipes $(STARTER_JAR)
+recipes recipes-soak formats-soak: setup-test tools python-dev node-dev go-dev go-recipes $(STARTER_JAR)
 
 recipes: ## test the recipes beside those of Go, and jobs and shards under faults
 	$(IN_RECIPES) -m pytest -q ../testing/recipes ../testing/formats -m 'not soak' $(ARGS)
