@@ -29,7 +29,8 @@ type fakeCluster struct {
 	t       *testing.T
 	members []*fakeMember
 
-	revision atomic.Int64
+	revision  atomic.Int64
+	natResets atomic.Int64
 	// password enables authentication. It is also the token.
 	password    atomic.Pointer[string]
 	logins      atomic.Int64
@@ -38,6 +39,20 @@ type fakeCluster struct {
 	keepalives  atomic.Int64
 	watchedFrom atomic.Int64
 	headers     atomic.Pointer[metadata.MD]
+}
+
+// natConn drops its data in silence after the next reset of a NAT.
+type natConn struct {
+	net.Conn
+	cluster *fakeCluster
+	resets  int64
+}
+
+func (n natConn) Write(data []byte) (int, error) {
+	if n.cluster.natResets.Load() != n.resets {
+		return len(data), nil
+	}
+	return n.Conn.Write(data)
 }
 
 type fakeMember struct {
@@ -77,7 +92,8 @@ func withCluster(t *testing.T, size int, options Options, test func(*testing.T, 
 
 		options.Logger = slog.New(&c.logRecorder)
 		options.Dial = func(ctx context.Context, address string) (net.Conn, error) {
-			return c.members[slices.Index(options.Endpoints, address)].listener.Load().DialContext(ctx)
+			socket, err := c.members[slices.Index(options.Endpoints, address)].listener.Load().DialContext(ctx)
+			return natConn{socket, c, c.natResets.Load()}, err
 		}
 		c.Store = must(New(options))
 		defer c.Close()

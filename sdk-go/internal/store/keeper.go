@@ -272,10 +272,15 @@ func (g *leaseGroup) sendDue(ctx context.Context) {
 
 // fallBack also renews a lease at another member. A grace leaves no time to try them in turn.
 func (g *leaseGroup) fallBack(ctx context.Context, lease *keptLease) {
+	sent := lease.unanswered[0].time
 	next, _ := g.store.pool.pick(g.stream.member)
 	for _, m := range g.store.pool.all() {
 		if m == next || (g.isHurrying() && m != g.stream.member) {
-			g.store.Go(func(context.Context) { g.renewAt(ctx, m, lease) })
+			g.store.Go(func(context.Context) {
+				// After the reset of a NAT, all older connections are dead without a sign (S-2b).
+				m.retireLinkUpTo(sent)
+				g.renewAt(ctx, m, lease)
+			})
 		}
 	}
 }

@@ -46,6 +46,15 @@ func (m *member) retireLink() {
 	m.retireLinkLocked()
 }
 
+// retireLinkUpTo retires the link unless it was created after a time.
+func (m *member) retireLinkUpTo(created time.Time) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.link != nil && !m.link.created.After(created) {
+		m.retireLinkLocked()
+	}
+}
+
 func (m *member) retireLinkLocked() {
 	if m.link != nil {
 		m.link.release()

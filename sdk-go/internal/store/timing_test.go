@@ -171,6 +171,27 @@ func TestS2_W9_SessionsAndWatchesShareStreamsAndLeaveNone(t *testing.T) {
 	})
 }
 
+func TestS2b_ARepeatedKeepaliveUsesANewConnection(t *testing.T) {
+	// The repeat of this TTL is due before a ping can find a dead connection.
+	const ttl = 6 * time.Second
+	for _, size := range []int{1, 3} {
+		withCluster(t, size, Options{}, func(t *testing.T, c *fakeCluster) {
+			for range size {
+				equal(t, c.put(), nil)
+			}
+			session := must(c.OpenSession(t.Context(), SessionOptions{TTL: ttl}))
+			time.Sleep(time.Second)
+			c.natResets.Add(1)
+			c.keepalives.Store(0)
+
+			time.Sleep(2500 * time.Millisecond)
+			equal(t, c.keepalives.Load(), 1)
+			time.Sleep(time.Minute)
+			equal(t, session.Check(), nil)
+		})
+	}
+}
+
 func TestS3_S5_S7_TheDeadlineCountsFromTheSendingAndIsFinal(t *testing.T) {
 	withCluster(t, 1, Options{}, func(t *testing.T, c *fakeCluster) {
 		session := c.session(false)
