@@ -1,0 +1,200 @@
+package config
+
+import (
+	"encoding/base64"
+	"encoding/json"
+	"errors"
+	"os"
+	"path/filepath"
+	"runtime"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/folkmoot/folkmoot/sdk-go/internal/items"
+)
+
+const (
+	cacheFormat   = 2
+	nameHashChars = 16
+	// cacheBytesMax limits the file for each namespace. It leaves room for Base64 and for ciphertexts.
+	cacheBytesMax = 4 * items.TreeBytesMax
+	// folderMode lets programs of several users share a cache. Only its owner can read a file.
+	folderMode = 0o777
+)
+
+// diskCache stores the last accepted configuration, in the format of the other SDKs (CF-6). Its directory has one
+// folder for each cluster.
+type diskCache struct {
+	dir        string
+	namespaces []string
+	keyPrefix  string
+	profiles   []string
+	// endpoints select among the files of several clusters, because the id is unknown until the store responds.
+	endpoints []string
+}
+
+// cached is the content of a cache file.
+type cached struct {
+	content
+	clusterID uint64
+	// hasPassedTrial is set by a reader in turns. Other readers cache all that is valid.
+	hasPassedTrial bool
+	rejected       *rejectedRelease
+}
+
+// rejectedRelease is a release with which the next process must not start.
+type rejectedRelease struct {
+	Version string `json:"version"`
+	// Reason is nil if another reader has rejected the release.
+	Reason *string `json:"reason"`
+	// StopsRelease is set if the program has worked with the cached values.
+	StopsRelease bool `json:"stops_release"`
+}
+
+type cacheFile struct {
+	Format    int    `json:"format"`
+	ClusterID string `json:"cluster_id"`
+	Revision  int64  `json:"revision"`
+	SHA256    string `json:"sha256"`
+	Content   struct {
+		Endpoints []string                     `json:"endpoints"`
+		Prefix    string                       `json:"prefix"`
+		Layers    map[string]map[string][]byte `json:"layers"`
+	} `json:"content"`
+	Releases       []int64          `json:"releases,omitempty"`
+	HasPassedTrial bool             `json:"has_passed_trial"`
+	Rejected       *rejectedRelease `json:"rejected"`
+}
+
+// fileName returns the last namespace, with a hash if there are other namespaces, profiles or a key prefix.
+func (c *diskCache) fileName() string {
+	name := c.namespaces[len(c.namespaces)-1]
+	if name != filepath.Base(name) || isPlain(name) {
+		name = "keys"
+	} else if c.keyPrefix == "" && len(c.namespaces) == 1 && len(c.profiles) == 0 {
+		return name + ".json"
+	}
+
+	selection := strings.Join(c.namespaces, "/") + "/" + c.keyPrefix
+	for _, profile := range c.profiles {
+		selection += "\x00" + profile
+	}
+	return name + "@" + hashHex([]byte(selection))[:nameHashChars] + ".json"
+}
+
+func (c *diskCache) write(entry *cached) error {
+	file := cacheFile{
+		Format:         cacheFormat,
+		ClusterID:      strconv.FormatUint(entry.clusterID, 16),
+		Revision:       entry.revision,
+		Releases:       entry.releases,
+		HasPassedTrial: entry.hasPassedTrial,
+		Rejected:       entry.rejected,
+	}
+	file.Content.Endpoints = c.endpoints
+	file.Content.Prefix = base64.StdEncoding.EncodeToString([]byte(c.keyPrefix))
+	file.Content.Layers = map[string]map[string][]byte{}
+	for namespace, stored := range entry.layers {
+		file.Content.Layers[namespace] = map[string][]byte{}
+		for path, value := range stored {
+			file.Content.Layers[namespace][path] = []byte(value)
+		}
+	}
+	file.SHA256 = hashHex(encode(file.Content))
+	return replaceFile(filepath.Join(c.dir, file.ClusterID), c.fileName(), encode(file))
+}
+
+// replaceFile writes a file atomically and durably, readable only by this user.
+func replaceFile(folder, name string, content []byte) error {
+	if err := os.MkdirAll(folder, folderMode); err != nil {
+		return err
+	}
+	temporary, err := os.CreateTemp(folder, name+".*.new")
+	if err != nil {
+		return err
+	}
+	defer os.Remove(temporary.Name())
+
+	_, err = temporary.Write(content)
+	if err := errors.Join(err, temporary.Sync(), temporary.Close()); err != nil {
+		return err
+	}
+	if err := os.Rename(temporary.Name(), filepath.Join(folder, name)); err != nil {
+		return err
+	}
+
+	// Windows cannot sync a directory.
+	if runtime.GOOS == "windows" {
+		return nil
+	}
+	directory, err := os.Open(folder)
+	if err != nil {
+		return err
+	}
+	return errors.Join(directory.Sync(), directory.Close())
+}
+
+// foundFile is a valid file of this configuration.
+type foundFile struct {
+	cached
+	modified         time.Time
+	listsOwnEndpoint bool
+}
+
+// read returns the newest valid file, or nil. Of several, only those count that list one of the client's endpoints.
+func (c *diskCache) read() *cached {
+	folders, _ := os.ReadDir(c.dir) // The next write reports an unusable directory.
+	var files []*foundFile
+	for _, folder := range folders {
+		if file := c.load(filepath.Join(c.dir, folder.Name(), c.fileName())); file != nil {
+			files = append(files, file)
+		}
+	}
+
+	if len(files) > 1 {
+		files = slices.DeleteFunc(files, func(file *foundFile) bool { return !file.listsOwnEndpoint })
+	}
+	if len(files) == 0 {
+		return nil
+	}
+	return &slices.MaxFunc(files, func(a, b *foundFile) int { return a.modified.Compare(b.modified) }).cached
+}
+
+func (c *diskCache) load(path string) *foundFile {
+	info, err := os.Stat(path)
+	if err != nil {
+		return nil
+	}
+	var file cacheFile
+	text, err := readRegularFile(path, cacheBytesMax*int64(len(c.namespaces)))
+	if err != nil || json.Unmarshal(text, &file) != nil {
+		return nil
+	}
+	clusterID, err := strconv.ParseUint(file.ClusterID, 16, 64)
+	isIntact := err == nil && file.Format == cacheFormat && file.SHA256 == hashHex(encode(file.Content))
+	if !isIntact || file.Content.Prefix != base64.StdEncoding.EncodeToString([]byte(c.keyPrefix)) {
+		return nil
+	}
+
+	stored := content{layers: layers{}, revision: file.Revision, releases: make([]int64, len(c.namespaces))}
+	copy(stored.releases, file.Releases)
+	for _, namespace := range c.namespaces {
+		values, exists := file.Content.Layers[namespace]
+		if !exists {
+			return nil
+		}
+		stored.layers[namespace] = itemSet{}
+		for path, value := range values {
+			stored.layers[namespace][path] = string(value)
+		}
+	}
+
+	isOwn := func(endpoint string) bool { return slices.Contains(c.endpoints, endpoint) }
+	return &foundFile{
+		cached:           cached{stored, clusterID, file.HasPassedTrial, file.Rejected},
+		modified:         info.ModTime(),
+		listsOwnEndpoint: slices.ContainsFunc(file.Content.Endpoints, isOwn),
+	}
+}

@@ -1,0 +1,82 @@
+package config
+
+import (
+	"cmp"
+	"reflect"
+	"slices"
+	"strings"
+)
+
+// field is a field of a struct that can take a value of the tree.
+type field struct {
+	name string
+	// index leads to the field through the embedded structs.
+	index      []int
+	isRequired bool
+	// isQuoted is the option "string" of the tag json.
+	isQuoted bool
+	// isSection is set for a struct whose own fields take the values.
+	isSection bool
+}
+
+// fieldsOf returns the exported fields, also those of embedded structs. Of two with one name, the outer one counts.
+func fieldsOf(outer reflect.Type) []field {
+	var fields []field
+	visited := map[reflect.Type]bool{}
+
+	for queue := []reflect.StructField{{Type: outer}}; len(queue) > 0; queue = queue[1:] {
+		parent := queue[0]
+		if visited[parent.Type] {
+			continue
+		}
+		visited[parent.Type] = true
+
+		for declared := range parent.Type.Fields() {
+			tag := declared.Tag.Get("json")
+			tagName, options, _ := strings.Cut(tag, ",")
+			name := cmp.Or(tagName, declared.Name)
+			index := slices.Concat(parent.Index, declared.Index)
+
+			// Reflection cannot set an embedded pointer to an unexported type.
+			inner := declared.Type
+			if inner.Kind() == reflect.Pointer && declared.IsExported() {
+				inner = inner.Elem()
+			}
+			isTaken := slices.ContainsFunc(fields, func(other field) bool { return other.name == name })
+
+			switch {
+			case tag == "-":
+			case declared.Anonymous && tagName == "" && inner.Kind() == reflect.Struct:
+				queue = append(queue, reflect.StructField{Type: inner, Index: index})
+			case declared.IsExported() && !isTaken:
+				fields = append(fields, field{
+					name:       name,
+					index:      index,
+					isRequired: declared.Tag.Get("config") == "required",
+					isQuoted:   slices.Contains(strings.Split(options, ","), "string"),
+					isSection:  declared.Type.Kind() == reflect.Struct && !parsesItself(declared.Type),
+				})
+			}
+		}
+	}
+	return fields
+}
+
+// findField returns the index of the field with this name, or else with this name in another case, or -1.
+func findField(fields []field, name string) int {
+	if exact := slices.IndexFunc(fields, func(f field) bool { return f.name == name }); exact >= 0 {
+		return exact
+	}
+	return slices.IndexFunc(fields, func(f field) bool { return strings.EqualFold(f.name, name) })
+}
+
+// in returns the field within a value of its struct, ready to be set.
+func (f field) in(value reflect.Value) reflect.Value {
+	for _, step := range f.index {
+		if value.Kind() == reflect.Pointer {
+			value = unshare(value)
+		}
+		value = value.Field(step)
+	}
+	return value
+}

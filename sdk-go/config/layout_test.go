@@ -1,0 +1,88 @@
+package config
+
+import (
+	"os"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"go.etcd.io/etcd/api/v3/mvccpb"
+
+	"github.com/folkmoot/folkmoot/sdk-go/internal/items"
+	"github.com/folkmoot/folkmoot/sdk-go/internal/vectors"
+)
+
+func TestCF22_DigestsUseOnlyTheEscapesOfRust(t *testing.T) {
+	equal(t, string(encode("<\u2028\\u2028\n")), "\"<\u2028\\\\u2028\\n\"")
+}
+
+func TestCF8_PositionsEqualThoseOfRust(t *testing.T) {
+	type vector struct {
+		Namespace, ID string
+		Position      int64
+	}
+	for _, v := range vectors.Load[vector](t, "../testdata/positions.json") {
+		for percent, isSelected := range map[int64]bool{v.Position: false, v.Position + 1: true} {
+			share := rollout{Labels: map[string]string{}, Percent: &percent}
+			equal(t, share.selects(v.Namespace, &identity{ID: v.ID}), isSelected)
+		}
+	}
+}
+
+func TestCF24_TheCiphertextsOfRustDecryptUnlessTheyAreCut(t *testing.T) {
+	type vector struct {
+		Key, Ciphertext, Text string
+		IsLiteral             bool `json:"is_literal"`
+	}
+	for _, v := range vectors.Load[vector](t, "../testdata/secrets.json") {
+		keys, err := parseKeys(v.Key)
+		must(t, err)
+		secret, err := decrypt(v.Ciphertext, keys)
+		must(t, err)
+		equal(t, secret, items.Scalar{Text: v.Text, IsLiteral: v.IsLiteral})
+
+		_, err = decrypt(v.Ciphertext[:len(v.Ciphertext)-4], keys)
+		equal(t, err, errDamagedSecret)
+		_, err = readKeys(v.Key)
+		lacks(t, err.Error(), "AGE-SECRET")
+	}
+}
+
+func TestCF6_ADamagedCacheNeverYieldsOtherItems(t *testing.T) {
+	cache := diskCache{dir: t.TempDir(), namespaces: []string{"shop"}}
+	stored := content{layers{"shop": {"size": "1", "empty": ""}}, []int64{1}, 2}
+	must(t, cache.write(&cached{content: stored, clusterID: 1}))
+	equal(t, cache.read().content, stored)
+
+	path := filepath.Join(cache.dir, "1", "shop.json")
+	intact := readOnlyMatch(t, path)
+	for at := range len(intact) {
+		damaged := []byte(intact)
+		damaged[at]++
+		must(t, os.WriteFile(path, damaged, 0o600))
+		if entry := cache.read(); entry != nil {
+			equal(t, entry.layers, stored.layers)
+		}
+	}
+}
+
+func FuzzRecordsFromTheStore(f *testing.F) {
+	f.Add(reportAt(1, 1, phaseTrial).Value)
+	f.Add([]byte("\n\x08\n\x01a\x12\x03\n\x01b"))
+	f.Add([]byte("folkmoot-age:0:Ci0tLSA="))
+	f.Fuzz(func(t *testing.T, record []byte) {
+		decodeChanges(record)
+		numberField(record, 1)
+		redact(string(record), string(record[len(record)/2:]))
+		if _, err := decrypt(string(record), nil); err == nil {
+			t.Fatal("decrypted without a key")
+		}
+
+		// No report holds a turn beyond the longest limit.
+		start := time.Unix(1, 0)
+		queue := newTurnQueue()
+		queue.put(&mvccpb.KeyValue{Value: record, Lease: 1, ModRevision: 1})
+		queue.standing("v", 2, 1, start)
+		equal(t, queue.standing("v", 2, 1, start.Add(turnLimitMax)).state, turnGranted)
+	})
+}

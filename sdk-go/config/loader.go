@@ -1,0 +1,241 @@
+package config
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"reflect"
+	"strings"
+	"time"
+
+	"github.com/folkmoot/folkmoot/sdk-go/internal/items"
+	"github.com/folkmoot/folkmoot/sdk-go/internal/store"
+)
+
+const (
+	validationMax = 5 * time.Second
+	// validatorsMax bounds the goroutines of a validator that ignores its timeout. Further calls wait for them.
+	validatorsMax = 4
+)
+
+// parsed is a configuration that fits its type, and has passed the validator.
+type parsed[T any] struct {
+	value  *T
+	tree   map[string]any
+	source Source
+}
+
+// candidate is a valid configuration, which the program may still reject. It is immutable. Releases with equal values
+// share their parsed part.
+type candidate[T any] struct {
+	*parsed[T]
+	content
+}
+
+// hasValuesOf is false if either candidate is nil.
+func (c *candidate[T]) hasValuesOf(other *candidate[T]) bool {
+	return c != nil && other != nil && reflect.DeepEqual(c.tree, other.tree)
+}
+
+// loader builds typed configurations from the store, the cache or another reader's release.
+type loader[T any] struct {
+	*settings
+	tasks      *tasks
+	base       T
+	validate   hook[T]
+	apply      hook[T]
+	validators chan struct{}
+}
+
+func newLoader[T any](s *settings) (l *loader[T], err error) {
+	l = &loader[T]{settings: s, validators: make(chan struct{}, validatorsMax)}
+	if l.validate, err = hookOf[T]("WithValidator", s.validator); err != nil {
+		return nil, err
+	}
+	if l.apply, err = hookOf[T]("WithOnChange", s.onChange); err != nil {
+		return nil, err
+	}
+	if s.defaults != nil {
+		defaults, fits := s.defaults.(*T)
+		if !fits {
+			return nil, store.Invalid("value of WithDefaults has another type expected=%q found=%q",
+				reflect.TypeFor[T](), reflect.TypeOf(s.defaults).Elem())
+		}
+		l.base = *defaults
+	}
+	l.tasks = newTasks(s.store)
+	return l, nil
+}
+
+// load builds a configuration. The validator receives old, which may be nil, as the previous one.
+func (l *loader[T]) load(ctx context.Context, stored content, source Source, old *candidate[T]) (*candidate[T], error) {
+	if old == nil {
+		old = &candidate[T]{parsed: &parsed[T]{}}
+	}
+	l.warnOfEmptyNamespaces(stored.layers, old.layers)
+
+	var decrypted []items.Layer
+	for _, namespace := range l.namespaces {
+		values, err := decryptItems(stored.layers[namespace], l.keyFile)
+		if err != nil {
+			return nil, stored.fault(store.InvalidConfig, namespace, err.Error())
+		}
+		decrypted = append(decrypted, items.Layer{Namespace: namespace, Items: values})
+	}
+	tree, alternative, err := items.Trees(decrypted, l.profiles)
+	if err != nil {
+		namespace := l.name
+		if located, isLocated := errors.AsType[*items.Error](err); isLocated {
+			namespace = located.Namespace
+		}
+		return nil, stored.fault(store.InvalidConfig, namespace, err.Error())
+	}
+
+	value, unused, err := convert(l.base, tree, alternative)
+	if err != nil {
+		return nil, stored.fault(store.InvalidConfig, l.name, err.Error())
+	}
+	if len(unused) > 0 {
+		l.warn("the model has no field for these items; to put a file at the root, name it _ as in _.yaml",
+			"unused", strings.Join(unused, ","))
+	}
+
+	if err := l.runValidator(ctx, old.value, value); err != nil {
+		reason := redact(err.Error(), tree, alternative, old.tree)
+		return nil, stored.fault(store.Rejected, l.name, "configuration rejected by the validator: "+reason)
+	}
+	return &candidate[T]{&parsed[T]{value, tree, source}, stored}, nil
+}
+
+func (c content) fault(code store.Code, namespace, reason string) error {
+	return store.Errorf(code, "%s namespace=%q revision=%d", reason, namespace, c.revision)
+}
+
+// messageOf returns the text of an error without its code.
+func messageOf(err error) string {
+	if coded, isCoded := errors.AsType[*store.Error](err); isCoded {
+		return coded.Message
+	}
+	return err.Error()
+}
+
+func (l *loader[T]) runValidator(ctx context.Context, old, next *T) error {
+	if l.validate == nil {
+		return nil
+	}
+	ctx, cancel := context.WithTimeoutCause(ctx, validationMax, fmt.Errorf("validator timed out after %s", validationMax))
+	defer cancel()
+
+	select {
+	case l.validators <- struct{}{}:
+	case <-ctx.Done():
+		return errors.New("earlier calls of the validator still run, make it return when its context ends")
+	}
+	verdict := make(chan error, 1)
+	l.tasks.start(func(context.Context) {
+		verdict <- withoutPanic(func() error { return l.validate(ctx, old, next) })
+		<-l.validators
+	})
+
+	select {
+	case err := <-verdict:
+		return cmp.Or(context.Cause(ctx), err)
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	}
+}
+
+// warnOfEmptyNamespaces skips those that were empty before (CF-12).
+func (s *settings) warnOfEmptyNamespaces(now, before layers) {
+	for namespace, stored := range now {
+		earlier, isKnown := before[namespace]
+		wasEmpty := isKnown && len(earlier) == 0
+		if len(stored) == 0 && !wasEmpty {
+			s.store.Logger().Warn("configuration namespace has no items, check its name", "namespace", namespace)
+		}
+	}
+}
+
+// loadCached returns nil if there is no cached configuration, or if it is invalid for this program.
+func (l *loader[T]) loadCached(ctx context.Context) *candidate[T] {
+	entry := l.readCache()
+	if entry == nil {
+		return nil
+	}
+	loaded, err := l.load(ctx, entry.content, DiskCache, nil)
+	if err != nil {
+		l.warn("cached configuration cannot be used", "error", err)
+	}
+	return loaded
+}
+
+// save caches a configuration that the program has accepted.
+func (l *loader[T]) save(accepted *candidate[T], rejected *rejectedRelease) {
+	if l.cache == nil {
+		return
+	}
+	if accepted.source == DiskCache {
+		// The values are not stored again, but their success turns a rejection into a stop.
+		if rejected != nil {
+			l.remember(rejected)
+		}
+		return
+	}
+
+	before := l.readCache()
+	isOlder := before != nil && before.revision > accepted.revision && !before.layers.equal(accepted.layers)
+	if isOlder && accepted.source == Live && rejected == nil {
+		l.warn("store is older than the cached configuration, it was restored from a backup",
+			"cached", before.revision, "live", accepted.revision)
+	}
+	l.writeCache(&cached{accepted.content, l.store.ClusterID(), l.turns != nil, rejected})
+}
+
+// readCache returns nil if there is no file, or if it belongs to another cluster.
+func (s *settings) readCache() *cached {
+	if s.cache == nil {
+		return nil
+	}
+	entry := s.cache.read()
+	// The id is 0 until the store has responded.
+	if id := s.store.ClusterID(); entry != nil && id != 0 && id != entry.clusterID {
+		return nil
+	}
+	return entry
+}
+
+func (s *settings) writeCache(entry *cached) {
+	if err := s.cache.write(entry); err != nil {
+		s.warn("configuration could not be cached", "error", err, "dir", s.cacheDir)
+	}
+}
+
+// remember records in the cache the release with which the next process must not start, or that there is none.
+func (s *settings) remember(rejected *rejectedRelease) {
+	if entry := s.readCache(); entry != nil && !reflect.DeepEqual(entry.rejected, rejected) {
+		entry.rejected = rejected
+		s.writeCache(entry)
+	}
+}
+
+// rememberStop records that another reader has stopped a version, so that a restart does not skip the queue for it.
+func (s *settings) rememberStop(version string) {
+	// The reader that has rejected it may share the cache.
+	if !s.readCache().rejects(version) {
+		s.remember(&rejectedRelease{Version: version})
+	}
+}
+
+// remembered returns the rejection of a version by the callback of an earlier process, or nil.
+func (s *settings) remembered(version string) *rejectedRelease {
+	entry := s.readCache()
+	if s.onChange == nil || !entry.rejects(version) || entry.rejected.Reason == nil {
+		return nil
+	}
+	return entry.rejected
+}
+
+func (c *cached) rejects(version string) bool {
+	return c != nil && c.rejected != nil && c.rejected.Version == version
+}

@@ -1,0 +1,129 @@
+package config
+
+import (
+	"encoding/json"
+	"fmt"
+	"log/slog"
+	"math/rand/v2"
+	"net/netip"
+	"net/url"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/folkmoot/folkmoot/sdk-go/internal/items"
+)
+
+type Common struct{ Zone string }
+
+type model struct {
+	*Common
+	Text    string `json:"label"`
+	Small   int8
+	Large   uint64
+	Quoted  int `json:",string"`
+	Ratio   float64
+	Timeout time.Duration
+	Address netip.Addr
+	Level   slog.Level
+	Bytes   []byte
+	Pair    [2]int
+	Tags    []string
+	Shops   map[int]*shop
+	Free    any
+	Skipped string `json:"-"`
+}
+
+func convertYAML[T any](t *testing.T, defaults T, text string) (*T, []string, error) {
+	tree, alternative, err := items.Trees([]items.Layer{{Items: map[string][]byte{"_.yaml": []byte(text)}}}, nil)
+	must(t, err)
+	return convert(defaults, tree, alternative)
+}
+
+func TestCF11_CF12_FieldsSelectTheirReadingAndDefaultsStayUntouched(t *testing.T) {
+	newDefaults := func() model {
+		return model{Common: &Common{"us"}, Ratio: 0.5, Tags: []string{"a", "b"}, Shops: map[int]*shop{1: {1, "p"}}}
+	}
+	defaults := newDefaults()
+	value, unused, err := convertYAML(t, defaults, `{zone: eu, label: 1.10, small: 012, large: 18446744073709551615,
+  quoted: "7", ratio: null, timeout: 1m30s, address: 10.0.0.1, level: warn, bytes: aGk=, pair: [1, 2], tags: [true],
+  shops: {"1": {size: 2, sise: 3}}, free: [1], skipped: x}`)
+	must(t, err)
+
+	equal(t, *value, model{
+		Common: &Common{"eu"}, Text: "1.10", Small: 12, Large: 1<<64 - 1, Quoted: 7, Ratio: 0.5,
+		Timeout: 90 * time.Second, Address: netip.MustParseAddr("10.0.0.1"), Level: slog.LevelWarn, Bytes: []byte("hi"),
+		Pair: [2]int{1, 2}, Tags: []string{"true"}, Shops: map[int]*shop{1: {2, "p"}}, Free: []any{json.Number("1")},
+	})
+	equal(t, unused, []string{"shops/1/sise", "skipped"})
+	equal(t, defaults, newDefaults())
+}
+
+func TestCF11_AnotherSpellingOfANumberChangesAText(t *testing.T) {
+	w := newWorld(t)
+	w.run("config set shop password.yaml 1.1")
+	reader := w.watch("a")
+	w.run("config set shop password.yaml 1.10 --wait")
+	equal(t, reader.Current().Password, "1.10")
+}
+
+func TestCF4_C11_AMisfitNamesItsPathButNotItsValue(t *testing.T) {
+	for text, path := range map[string]string{
+		"small: 128":              "small",
+		"small: 1.5":              "small",
+		"large: -1":               "large",
+		"ratio: canary":           "ratio",
+		"timeout: 30":             "timeout",
+		"address: canary":         "address",
+		"level: canary":           "level",
+		"bytes: canary":           "bytes",
+		"label: [canary]":         "label",
+		"tags: canary":            "tags",
+		"pair: [1, 2, 3]":         "pair",
+		"pair: [1, null]":         "pair/1",
+		"shops: {x: {}}":          "shops/x",
+		"shops: {'1': canary}":    "shops/1",
+		"{ZONE: canary, zone: b}": "zone",
+	} {
+		_, _, err := convertYAML(t, model{}, text)
+		contains(t, fmt.Sprint(err), fmt.Sprintf("path=%q", path))
+		lacks(t, err.Error(), "canary")
+	}
+}
+
+func TestCF4_ARequiredValueIsMissingAlsoWithoutItsSection(t *testing.T) {
+	type database struct {
+		Host string `json:"host" config:"required"`
+	}
+	type service struct {
+		Main    database
+		Replica *database
+	}
+
+	_, _, err := convertYAML(t, service{}, "{}")
+	contains(t, fmt.Sprint(err), `required value is missing path="Main/host"`)
+	_, _, err = convertYAML(t, service{}, "main: {host: db}")
+	must(t, err)
+}
+
+func TestC11_NoUsualSpellingOfAValueSurvivesInAMessage(t *testing.T) {
+	alphabet := []rune("JKQXZjkqxz789 \"\\\n%/-ä")
+	random := rand.New(rand.NewPCG(1, 0))
+	for range 500 {
+		secret := "QXZJKQ"
+		for range random.IntN(20) {
+			secret += string(alphabet[random.IntN(len(alphabet))])
+		}
+		forms := []string{secret, strconv.Quote(secret), strings.ToLower(secret), url.PathEscape(secret)}
+		forms = append(forms, shorten(secret, fragmentBytes+2))
+		for _, form := range forms {
+			message := redact("bad value "+form+" here", map[string]any{"list": []any{secret}})
+			contains(t, message, "bad value")
+			if strings.ContainsAny(message, "JKQXZjkqxz789ä") {
+				t.Fatalf("%q repeats %q", message, secret)
+			}
+		}
+	}
+	equal(t, redact("port 80 of 8080 is on, only", json.Number("80"), "on"), "port *** of 8080 is ***, only")
+}

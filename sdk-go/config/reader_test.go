@@ -1,0 +1,370 @@
+package config
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"iter"
+	"net"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	sdkmetric "go.opentelemetry.io/otel/sdk/metric"
+	"go.opentelemetry.io/otel/sdk/metric/metricdata"
+
+	folkmoot "github.com/folkmoot/folkmoot/sdk-go"
+	"github.com/folkmoot/folkmoot/sdk-go/internal/store"
+)
+
+func TestCF4_CF17_APublisherWaitsForTheReaderAndRollsBackItsRejection(t *testing.T) {
+	w := newWorld(t)
+	reader := w.watch("a", WithDefaults(shop{Size: 1}), WithValidator(refuseBadSize))
+	next, stop := iter.Pull(reader.Events(t.Context()))
+	defer stop()
+	next()
+
+	w.run("config set shop size 2 --wait")
+	change, _ := next()
+	equal(t, []int{change.Old.Size, change.New.Size}, []int{1, 2})
+	equal(t, change.ChangedPaths, []string{"size"})
+
+	contains(t, w.refused("config set shop size many --rollback-on-reject"), "expected an integer")
+	contains(t, w.refused("config set shop size 13 --rollback-on-reject"), "pool refuses {Size:***")
+	equal(t, w.run("config get shop size"), "2")
+	equal(t, reader.Current().Size, 2)
+
+	w.client.Close()
+	equal(t, reader.IsStale(), true)
+	w.eventually("the end of the report", func() bool { return w.run("get config/shop/readers/ --prefix") == "" })
+}
+
+func TestCF12_AnEmptyNamespaceAndUnusedItemsAreLogged(t *testing.T) {
+	w := newWorld(t)
+	w.watch("a")
+	w.run("config set shop sise 2 --wait")
+	equal(t, strings.Count(w.logged(), "namespace has no items"), 1)
+	contains(t, w.logged(), "unused=sise")
+}
+
+func TestCF23_ARejectingCallbackReturnsToTheLastGoodValueAlsoAfterARestart(t *testing.T) {
+	w := newWorld(t)
+	calls := make(chan string, 10)
+	options := []Option{WithCacheDir(t.TempDir()), WithOnChange(func(_ context.Context, old, next *shop) error {
+		calls <- fmt.Sprint(old, next)
+		if next.Size == badSize {
+			panic("no such pool")
+		}
+		return nil
+	})}
+	w.run("config set shop size 1")
+	reader := w.watch("a", options...)
+	equal(t, len(calls), 1)
+
+	contains(t, w.refused("config set shop size 13 --wait"), "no such pool")
+	equal(t, []string{<-calls, <-calls, <-calls}, []string{"<nil> &{1 }", "&{1 } &{13 }", "&{13 } &{1 }"})
+	reader.Close()
+
+	reader = w.watch("a", options...)
+	equal(t, <-calls, "<nil> &{1 }")
+	failsWith(t, awaitEvent(t, reader, Rejected).Err, folkmoot.ErrRejected, "no such pool")
+	w.run("config set shop size 2 --wait")
+	equal(t, <-calls, "&{1 } &{2 }")
+}
+
+func TestCF6_CF23_AnInterruptedCallbackNeitherAcceptsNorRejects(t *testing.T) {
+	w := newWorld(t)
+	cache := diskCache{dir: t.TempDir(), namespaces: []string{"shop"}}
+	w.run("config set shop size 1")
+	reader := w.watch("a", WithCacheDir(cache.dir), manualTrials(nil))
+	w.run("config set shop size 2")
+	equal(t, w.awaitReport("a", phaseTrial, 1).Revision, 0)
+
+	reader.Close()
+	equal(t, cache.read().layers, layers{"shop": {"size": "1"}})
+	equal(t, cache.read().rejected, nil)
+}
+
+func TestCF4_CF9_ANewReaderFallsBackAcrossNamespacesOrFails(t *testing.T) {
+	w := newWorld(t)
+	options := []Option{WithExtends("base"), WithOnChange(refuseBadSize)}
+	w.run("config set base size 1")
+	running := w.watch("a", options...)
+	w.refused("config set base size 13 --wait")
+
+	late := w.watch("b", options...)
+	w.expectStart(late, Fallback, 1)
+	running.Close()
+	late.Close()
+
+	w.eventually("the end of the reports", func() bool { return w.run("get config/shop/readers/ --prefix") == "" })
+	_, err := w.tryWatch("c", options...)
+	failsWith(t, err, folkmoot.ErrRejected, "pool refuses")
+}
+
+func TestCF8_ARolloutReachesOnlyItsReaders(t *testing.T) {
+	w := newWorld(t)
+	w.run("config set shop size 1")
+	inZone := WithLabels(map[string]string{"zone": "eu"})
+	selected := w.watch("a", inZone)
+	other := w.watch("b")
+
+	w.run("config set shop size 2 --label zone=eu --wait")
+	equal(t, []int{selected.Current().Size, other.Current().Size}, []int{2, 1})
+	w.expectStart(w.watch("c", inZone, WithPassive()), Live, 1)
+	w.run("config abort shop --wait")
+	equal(t, selected.Current().Size, 1)
+
+	w.run("config delete shop size --label id=b --wait")
+	equal(t, []int{selected.Current().Size, other.Current().Size}, []int{1, 0})
+	w.run("config promote shop --wait")
+	equal(t, selected.Current().Size, 0)
+}
+
+func TestCF24_ASecretWaitsForItsKeyAndIsInNoCacheLogOrReport(t *testing.T) {
+	w := newWorld(t)
+	const secret = "hunter2-canary"
+	dir := t.TempDir()
+	schema := filepath.Join(dir, "schema")
+	key := filepath.Join(dir, "key")
+	must(t, os.WriteFile(schema, []byte(`{"properties": {"password": {"writeOnly": true}}}`), 0o600))
+	w.run("config schema set shop", schema)
+	w.run("config set shop password", secret)
+	reader := w.watch("a", WithCacheDir(dir), WithAgeKeyFile(key), WithOnChange(refuseBadSize))
+
+	w.run("config recipients set shop", w.run("config keygen", key+".new"))
+	failsWith(t, awaitEvent(t, reader, Rejected).Err, folkmoot.ErrInvalidConfig, "key file cannot be used")
+	must(t, os.Rename(key+".new", key))
+	w.awaitReport("a", phaseSettled, 3)
+	equal(t, reader.Current().Password, secret)
+
+	contains(t, w.refused("config set shop size 13 --wait"), "Password:***")
+	cache := diskCache{dir: dir, namespaces: []string{"shop"}}
+	contains(t, cache.read().layers["shop"]["password"], ciphertextMark)
+	lacks(t, readOnlyMatch(t, dir+"/*/shop.json")+w.logged()+w.run("get config/shop/readers/ --prefix"), "canary")
+}
+
+func TestCF24_NoReaderStartsWithAPurgedSecret(t *testing.T) {
+	w := newWorld(t)
+	schema := filepath.Join(t.TempDir(), "schema")
+	must(t, os.WriteFile(schema, []byte(`{"properties": {"password": {"writeOnly": true}}}`), 0o600))
+	w.run("config set shop _.yaml --schema", schema, "{size: 1, password: first}")
+	w.watch("a", WithValidator(refuseBadSize))
+	w.run("config set shop _.yaml", "{size: 13, password: second}")
+	w.expectStart(w.watch("b", WithValidator(refuseBadSize)), Fallback, 1)
+
+	w.run("config purge shop")
+	_, err := w.tryWatch("c", WithValidator(refuseBadSize))
+	failsWith(t, err, folkmoot.ErrRejected, "pool refuses")
+}
+
+func TestCF6_CF18_RightsDecideOnReportsAndADenialIsNoOutage(t *testing.T) {
+	w := newWorld(t)
+	w.run("config set shop size 1")
+	for _, user := range []string{"root", "reporter", "viewer", "stranger"} {
+		w.run("user add", user+":password")
+		w.run("role add", user)
+		w.run("user grant-role", user, user)
+	}
+	w.run("role permit reporter --config shop --config-report shop")
+	w.run("role grant-permission viewer read config/shop/items/ --prefix")
+	w.run("auth enable")
+	w.login = []string{"--user", "root:password"}
+	become := func(user string) { w.client = w.connect(folkmoot.WithCredentials(user, "password")) }
+
+	cache := WithCacheDir(t.TempDir())
+	become("viewer")
+	viewer := w.watch("a", cache, WithOnChange(refuseBadSize), WithTurns(Turns{Percent: 50, Limit: time.Millisecond}))
+	become("reporter")
+	w.watch("b")
+	w.run("config set shop size 2 --wait")
+	w.awaitSize(viewer, 2)
+	equal(t, strings.Count(w.logged(), "user may not report"), 1)
+
+	become("stranger")
+	_, err := w.tryWatch("c", cache)
+	failsWith(t, err, folkmoot.ErrPermissionDenied, "config/shop/items/")
+
+	// The report of a deleted user supplies no fallback.
+	w.refused("config set shop size many --wait")
+	w.run("user delete reporter")
+	become("root")
+	_, err = w.tryWatch("d")
+	failsWith(t, err, folkmoot.ErrInvalidConfig, "expected an integer")
+}
+
+func TestC14_CF5_CF6_ReadersOutlastAnOutageAndStartDuringIt(t *testing.T) {
+	type outage struct {
+		length   time.Duration
+		isSilent bool
+	}
+	outages := []outage{{}}
+	if os.Getenv("FOLKMOOT_SOAK") == "1" {
+		outages = append(outages, outage{2 * reportTTL, false}, outage{2 * reportTTL, true}, outage{5 * time.Minute, false})
+	}
+	for _, outage := range outages {
+		t.Run(fmt.Sprint(outage.length, " silent=", outage.isSilent), func(t *testing.T) {
+			w := newWorld(t)
+			cache := WithCacheDir(t.TempDir())
+			w.run("config set shop size 1")
+			running := w.watch("a", cache, oneAtATime, WithOnChange(refuseBadSize))
+
+			before := w.awaitReport("a", phaseSettled, 1).key
+			end := w.member.Start
+			if outage.isSilent {
+				w.member.Pause()
+				end = w.member.Resume
+			} else {
+				w.member.Stop()
+			}
+			awaitEvent(t, running, Stale)
+			w.client = w.connect(folkmoot.WithLazyConnect())
+			late := w.watch("b", cache, WithInitialTimeout(time.Millisecond))
+			w.expectStart(late, DiskCache, 1)
+			equal(t, late.IsStale(), true)
+			time.Sleep(outage.length)
+
+			end()
+			if outage.length > reportTTL {
+				w.eventually("a new report", func() bool {
+					reports, _ := readReports(t.Context(), store.Of(w.client), "shop")
+					return slices.ContainsFunc(reports, func(r *report) bool { return r.ID == "a" && r.key != before })
+				})
+				equal(t, w.run("get", before), "")
+			}
+			w.run("config set shop size 2 --wait --min-readers 2")
+			for _, reader := range []*Reader[shop]{running, late} {
+				w.expectStart(reader, Live, 2)
+				w.eventually("a fresh reader", func() bool { return !reader.IsStale() })
+			}
+		})
+	}
+}
+
+func TestCF17_AReaderReportsAgainAfterTheLossOfItsLease(t *testing.T) {
+	w := newWorld(t)
+	w.watch("a")
+	w.member.LoseSessionOf(w.awaitReport("a", phaseSettled, 0).key)
+	w.awaitReport("a", phaseSettled, 0)
+}
+
+func TestCF6_TheCommandLineAndGoShareACache(t *testing.T) {
+	w := newWorld(t)
+	fromGo := t.TempDir()
+	fromRust := t.TempDir()
+	const printSize = "config exec shop --once --prefix SHOP_ --profile prod --cache-dir"
+	w.run("config set shop size 1")
+	w.watch("a", WithCacheDir(fromGo), WithProfiles("prod")).Close()
+	w.startRustReader("--profile", "prod", "--cache-dir", fromRust)
+	w.awaitReport("rust", phaseSettled, 1)
+
+	w.run("put config/shop/items/broken.json {")
+	equal(t, w.run(printSize, fromGo, "--", "printenv", "SHOP_SIZE"), "1")
+	w.expectStart(w.watch("a", WithCacheDir(fromRust), WithProfiles("prod")), DiskCache, 1)
+}
+
+func TestCF1_PlainKeysAreItems(t *testing.T) {
+	w := newWorld(t)
+	w.run("put /app/ folder")
+	w.run("put /app/db", "")
+	w.run("put /app/db/port 5432")
+	reader, err := Watch[map[string]map[string]int](t.Context(), w.client, "/app/")
+	must(t, err)
+	equal(t, *reader.Current(), map[string]map[string]int{"db": {"port": 5432}})
+}
+
+func TestC8_BadOptionsAreNamed(t *testing.T) {
+	w := newWorld(t)
+	for part, option := range map[string]Option{
+		"option is nil":   nil,
+		"WithValidator":   WithValidator[shop](nil),
+		"WithOnChange":    WithOnChange(func(context.Context, *int, *int) error { return nil }),
+		"WithDefaults":    WithDefaults(&shop{}),
+		"contain a slash": WithExtends("a/b"),
+		"profile":         WithProfiles("a,b"),
+		"reserved":        WithLabels(map[string]string{"id": "x"}),
+		"too long":        WithLabels(map[string]string{"x": strings.Repeat("x", identityBytesMax)}),
+		"debounce":        WithDebounce(-1),
+		"percent=0":       WithTurns(Turns{}),
+		"limit=0s":        WithTurns(Turns{Percent: 1}),
+		"need a callback": oneAtATime,
+	} {
+		_, err := w.tryWatch("a", option)
+		failsWith(t, err, folkmoot.ErrInvalidArgument, part)
+	}
+	_, err := Watch[shop](t.Context(), nil, "shop")
+	failsWith(t, err, folkmoot.ErrInvalidArgument, "client")
+}
+
+func TestCF4_AValidatorHasFiveSeconds(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		refuse := func(context.Context, string) (net.Conn, error) { return nil, errors.New("refused") }
+		client, err := folkmoot.Connect(t.Context(),
+			folkmoot.WithEndpoints("127.0.0.1:1"), folkmoot.WithLazyConnect(), folkmoot.WithDialer(refuse))
+		must(t, err)
+		defer client.Close()
+
+		sleep := WithValidator(func(_ context.Context, _, next *time.Duration) error {
+			time.Sleep(*next)
+			return nil
+		})
+		checked, err := newSettings(store.Of(client), "shop", []Option{sleep})
+		must(t, err)
+		l, err := newLoader[time.Duration](checked)
+		must(t, err)
+		defer l.tasks.running.Wait()
+
+		must(t, l.runValidator(t.Context(), nil, new(validationMax-time.Millisecond)))
+		for range validatorsMax {
+			contains(t, fmt.Sprint(l.runValidator(t.Context(), nil, new(time.Minute))), "timed out")
+		}
+		contains(t, fmt.Sprint(l.runValidator(t.Context(), nil, new(time.Second))), "still run")
+	})
+}
+
+func TestCF5_TheGaugesShowTheReleaseAndAnOutage(t *testing.T) {
+	w := newWorld(t)
+	collector := sdkmetric.NewManualReader()
+	w.client = w.connect(folkmoot.WithMeterProvider(sdkmetric.NewMeterProvider(sdkmetric.WithReader(collector))))
+	gauge := func(name string) float64 {
+		var collected metricdata.ResourceMetrics
+		must(t, collector.Collect(t.Context(), &collected))
+		metrics := collected.ScopeMetrics[0].Metrics
+		index := slices.IndexFunc(metrics, func(m metricdata.Metrics) bool { return m.Name == name })
+		for _, point := range metrics[index].Data.(metricdata.Gauge[float64]).DataPoints {
+			if namespace, _ := point.Attributes.Value("name"); namespace.AsString() == "metered" {
+				return point.Value
+			}
+		}
+		return -1
+	}
+
+	// The metrics cover the whole process, so this test needs a namespace of its own.
+	w.watch("a", WithExtends("metered"))
+	w.run("config set metered size 1 --wait")
+	equal(t, gauge("folkmoot.config.release"), 1)
+	equal(t, gauge("folkmoot.config.stale"), 0)
+	w.member.Stop()
+	w.eventually("a stale reader", func() bool { return gauge("folkmoot.config.stale") == 1 })
+}
+
+func TestCF4_ANamespaceThatOutgrowsItsViewIsRejectedAndFollowedAgain(t *testing.T) {
+	if os.Getenv("FOLKMOOT_SOAK") != "1" {
+		t.Skip("set FOLKMOOT_SOAK=1")
+	}
+	w := newWorld(t)
+	reader := w.watch("a")
+	filler := strings.Repeat("x", 1<<20)
+	for index := range store.Of(w.client).ViewBytesMax()/len(filler) + 1 {
+		_, err := w.client.KV().Put(t.Context(), fmt.Sprint("config/shop/head.filler/", index), filler)
+		must(t, err)
+	}
+	failsWith(t, awaitEvent(t, reader, Rejected).Err, folkmoot.ErrInvalidConfig, "limit")
+
+	w.run("del config/shop/head.filler/ --prefix")
+	w.run("config set shop size 2 --wait")
+}

@@ -1,0 +1,138 @@
+package config
+
+import (
+	"errors"
+	"math/rand/v2"
+	"strconv"
+	"testing"
+	"time"
+
+	"go.etcd.io/etcd/api/v3/mvccpb"
+)
+
+var oneAtATime = WithTurns(Turns{Percent: 1, Limit: time.Hour})
+
+func TestCF22_TheFirstFailureStopsAReleaseUntilItsRetry(t *testing.T) {
+	w := newWorld(t)
+	outcomes := make(chan error, 1)
+	w.run("config set shop size 1")
+	first := w.watch("a", oneAtATime, manualTrials(outcomes))
+	w.run("config set shop size 2")
+	w.awaitReport("a", phaseTrial, 1)
+
+	// The only turn is taken, so a new reader begins with the previous release.
+	second := w.watch("b", oneAtATime, WithOnChange(refuseBadSize))
+	w.awaitReport("b", phaseWaiting, 1)
+	outcomes <- errors.New("disk is full")
+	contains(t, *w.awaitReport("b", phaseStopped, 1).Rejection, "disk is full")
+	w.expectStart(second, Fallback, 1)
+
+	first.Retry()
+	w.awaitSize(first, 2)
+	outcomes <- nil
+	w.awaitSize(second, 2)
+
+	outcomes <- nil
+	w.run("config set shop size 3 --wait --min-readers 2")
+}
+
+func TestCF22_GoAndTheCommandLineTakeTheSameTurns(t *testing.T) {
+	w := newWorld(t)
+	outcomes := make(chan error, 1)
+	// Both compute the version from the JSON of the paths.
+	w.run("config set shop", "a<b.yaml", "{}")
+	w.run("config set shop size 1")
+	w.watch("go", oneAtATime, manualTrials(outcomes))
+	w.run("config set shop size 2")
+	w.awaitReport("go", phaseTrial, 2)
+
+	w.startRustReader()
+	w.awaitReport("rust", phaseWaiting, 2)
+
+	outcomes <- errors.New("disk is full")
+	contains(t, *w.awaitReport("rust", phaseStopped, 2).Rejection, "disk is full")
+	outcomes <- nil
+	w.run("config set shop size 3 --wait --min-readers 2")
+}
+
+func TestCF4_AReaderInTurnsTriesThePredecessorOfAnUntriedRelease(t *testing.T) {
+	w := newWorld(t)
+	w.run("config set shop size 1")
+	w.watch("without-trials")
+	w.run("config set shop size 13 --wait")
+	w.expectStart(w.watch("a", oneAtATime, WithOnChange(refuseBadSize)), Fallback, 1)
+}
+
+// reportAt returns the report of a reader whose turn takes at most a second.
+func reportAt(revision, reader int, step phase) *mvccpb.KeyValue {
+	id := strconv.Itoa(reader)
+	entry := report{identity: identity{id, map[string]string{}}, Phase: step, Version: "v", Turns: &turnTerms{1, 1000}}
+	return &mvccpb.KeyValue{Key: []byte(id), Value: encode(entry), Lease: 1, ModRevision: int64(revision)}
+}
+
+func TestCF22_ReadersThatLagInAnyWayKeepToTheirShareAndAllGetATurn(t *testing.T) {
+	type simulated struct {
+		queue    *turnQueue
+		phase    phase
+		position int
+		seen     int
+		isDone   bool
+	}
+	const steps = 3000
+
+	for seed := range uint64(50) {
+		random := rand.New(rand.NewPCG(seed, 0))
+		readers := make([]simulated, 1+random.IntN(9))
+		percent := 1 + random.IntN(allPercent)
+		var log []*mvccpb.KeyValue
+		enter := func(index int, step phase) {
+			log = append(log, reportAt(len(log)+1, index, step))
+			readers[index].phase = step
+			readers[index].position = len(log)
+		}
+		for index := range readers {
+			readers[index].queue = newTurnQueue()
+			enter(index, phaseSettled)
+		}
+
+		var onTrial, done int
+		for range steps {
+			index := random.IntN(len(readers))
+			switch r := &readers[index]; {
+			case r.isDone:
+			case r.seen < len(log) && random.IntN(4) > 0:
+				r.queue.put(log[r.seen])
+				r.seen++
+			case r.phase == phaseSettled:
+				enter(index, phaseWaiting)
+			case r.phase == phaseTrial:
+				enter(index, phaseSettled)
+				r.isDone = true
+				onTrial--
+				done++
+			case r.seen < r.position:
+			case r.queue.standing("v", int64(r.position), percent, time.Unix(1, 0)).state == turnGranted:
+				enter(index, phaseTrial)
+				onTrial++
+			}
+			if onTrial > 1 && onTrial*allPercent > len(readers)*percent {
+				t.Fatalf("too many trials seed=%d", seed)
+			}
+		}
+		equal(t, done, len(readers))
+	}
+}
+
+func TestCF22_AVanishedReaderKeepsItsTurnUntilItsLimit(t *testing.T) {
+	start := time.Unix(1, 0)
+	queue := newTurnQueue()
+	queue.put(reportAt(1, 0, phaseTrial))
+	queue.put(reportAt(2, 1, phaseWaiting))
+	queue.remove("0")
+
+	equal(t, queue.standing("v", 2, 1, start).state, turnWaiting)
+	equal(t, queue.standing("v", 2, 1, start.Add(time.Second-1)).state, turnWaiting)
+	deadline := queue.nextDeadline(start)
+	equal(t, deadline.Sub(start).Round(time.Second), time.Second)
+	equal(t, queue.standing("v", 2, 1, deadline).state, turnGranted)
+}
