@@ -1,0 +1,194 @@
+package folkmoot
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/folkmoot/folkmoot/sdk-go/internal/store"
+)
+
+const (
+	// stableAfter is the length of a leadership or membership after which the backoff starts anew.
+	stableAfter = 30 * time.Second
+	// outageExplainsFor is the time for which an outage explains a failure. The work may try again before it gives up.
+	outageExplainsFor = time.Minute
+)
+
+// Lead runs work as the leader of the election with this name, resigns, and returns the work's error. It campaigns
+// through outages of any length, until ctx ends.
+//
+// A loss cancels the work's context with the cause [ErrNotLeader] or [ErrSessionLost]. Once the work has ended, Lead
+// campaigns again, so work can run again although it had finished. The same holds if the work fails during an outage of
+// the store, so it may return the error of each call. Any other error is logged, and ends the call.
+func (c *Client) Lead(
+	ctx context.Context, name string, work func(context.Context, *Leadership) error, options ...LockOption,
+) error {
+	q, err := newQueue(ctx, c, name, kindElection, options)
+	if err != nil {
+		return err
+	}
+	if work == nil {
+		return nilWork(name)
+	}
+	announceElection(c.store, name)
+
+	var backoff store.Backoff
+	for {
+		leader, err := c.acquire(untraced(ctx), q)
+		if err != nil {
+			c.logEnd(ctx, name, err)
+			return err
+		}
+
+		won := time.Now()
+		failure, loss := newLeadership(leader).run(ctx, work)
+		err = outcome(failure, loss)
+		if err == nil || ctx.Err() != nil || !c.shouldCampaignAgain(name, won, err, loss) {
+			return err
+		}
+
+		if time.Since(won) >= stableAfter {
+			backoff.Reset()
+		}
+		if err := c.pause(ctx, backoff.Next()); err != nil {
+			return err
+		}
+	}
+}
+
+// shouldCampaignAgain decides about a run that has ended with err, and logs that (E-8). It follows the resignation,
+// whose request can reveal an outage for which the work gave up too early.
+func (c *Client) shouldCampaignAgain(name string, won time.Time, err, loss error) bool {
+	logger := c.store.Logger().With("name", name, "error", err)
+	explainedSince := time.Now().Add(-min(time.Since(won), outageExplainsFor))
+	switch {
+	case c.store.Context().Err() != nil || errors.Is(loss, store.Closed):
+		return false
+	case errors.Is(loss, store.SessionLost):
+		// The session has logged the loss.
+	case isLoss(loss):
+		logger.Warn("leadership lost, campaigning again")
+	case store.OutageSince(explainedSince):
+		logger.Warn("work of the leader failed during an outage, campaigning again")
+	default:
+		logger.Error("work of the leader failed, and this process campaigns no more")
+		return false
+	}
+	return true
+}
+
+// Election is a named election within a [Session]. Unlike [Client.Lead], it never campaigns again by itself.
+type Election struct {
+	session *Session
+	name    string
+}
+
+// Election returns the election with this name, which must not be empty or end with a slash. It sends no request.
+func (s *Session) Election(name string) *Election {
+	return &Election{session: s, name: name}
+}
+
+// Campaign waits until the store has confirmed the leadership, and publishes value, or host:pid if that is empty. ctx
+// limits only the wait. The caller must call [Leadership.Resign], also after a loss.
+//
+// Its errors are those of [Mutex.Lock], with [ErrNotLeader] for a deleted key.
+func (e *Election) Campaign(ctx context.Context, value string) (*Leadership, error) {
+	q, err := e.session.queue(ctx, e.name, kindElection, WithOwner(value))
+	if err != nil {
+		return nil, err
+	}
+	announceElection(q.session.Store(), e.name)
+
+	leader, err := q.acquire(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return newLeadership(leader), nil
+}
+
+// Run campaigns, runs work, resigns, and returns the work's error. A loss cancels the work's context with the cause
+// [ErrNotLeader] or [ErrSessionLost], and the call returns that error once the work has ended.
+func (e *Election) Run(ctx context.Context, value string, work func(context.Context, *Leadership) error) error {
+	if work == nil {
+		return nilWork(e.name)
+	}
+	leadership, err := e.Campaign(ctx, value)
+	if err != nil {
+		return err
+	}
+	return outcome(leadership.run(ctx, work))
+}
+
+// Leadership is a won election. It is safe for concurrent use.
+type Leadership struct {
+	*Fence
+	leader *waiter
+	// proclaimed holds the revision of the value, unless a call of Proclaim has taken it.
+	proclaimed chan int64
+}
+
+func newLeadership(leader *waiter) *Leadership {
+	meterLeadership(leader)
+	l := &Leadership{Fence: leader.Fence, leader: leader, proclaimed: make(chan int64, 1)}
+	l.proclaimed <- leader.created
+	return l
+}
+
+func (l *Leadership) run(ctx context.Context, work func(context.Context, *Leadership) error) (failure, loss error) {
+	return l.leader.run(ctx, func(ctx context.Context) error {
+		err := work(ctx, l)
+		if err != nil && ctx.Err() == nil {
+			// Without the reason, the resignation would look like an orderly end. It also reports a loss.
+			_ = recordLeader(ctx, l.leader, workFailed)
+		}
+		return err
+	})
+}
+
+// Proclaim replaces the published value. It fails with [ErrNotLeader] once the leader's key is gone.
+func (l *Leadership) Proclaim(ctx context.Context, value string) error {
+	if ctx == nil {
+		return store.ErrNoContext
+	}
+	if err := l.Check(); err != nil {
+		return err
+	}
+
+	select {
+	case <-ctx.Done():
+		return store.ContextError(ctx)
+	case revision := <-l.proclaimed:
+		revision, err := l.leader.setValue(ctx, value, revision, change.commitInTime)
+		l.proclaimed <- revision
+		return err
+	}
+}
+
+// WaitSuspended returns nil when the session has lost contact with the store. The leadership is then still valid but may
+// soon be lost, so work that is slow to stop can prepare for that. It fails when ctx or the leadership ends.
+func (l *Leadership) WaitSuspended(ctx context.Context) error {
+	if ctx == nil {
+		return store.ErrNoContext
+	}
+	for {
+		state, changed := l.session.State()
+		if err := l.Check(); err != nil || state == SessionSuspended {
+			return err
+		}
+		select {
+		case <-changed:
+		case <-l.valid.Done():
+		case <-ctx.Done():
+			return store.ContextError(ctx)
+		}
+	}
+}
+
+// Resign ends the leadership as [Guard.Unlock] ends a lock, and reports whether the caller was still the leader.
+func (l *Leadership) Resign(ctx context.Context) (wasLeader bool, err error) {
+	if l == nil || l.leader == nil {
+		return false, nil
+	}
+	return l.leader.release(ctx)
+}

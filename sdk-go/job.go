@@ -1,0 +1,327 @@
+package folkmoot
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"time"
+
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/folkmoot/folkmoot/sdk-go/internal/schedule"
+	"github.com/folkmoot/folkmoot/sdk-go/internal/store"
+)
+
+const (
+	// lateMaxMs is the most delay of a tick under MissedSkip.
+	lateMaxMs = 10_000
+	// sleepMaxMs is the longest time between two readings of the wall clock, which can be set.
+	sleepMaxMs = 1000
+	// skewMaxMs is the difference between clocks that is worth a warning.
+	skewMaxMs = 10_000
+)
+
+// MissedTicks is the treatment of ticks that passed during a long run, during an outage, or without a live replica.
+type MissedTicks int
+
+const (
+	// MissedLatest runs only the newest of them. It is the default.
+	MissedLatest MissedTicks = iota
+	// MissedAll runs each of them, in order.
+	MissedAll
+	// MissedSkip runs the newest only if it is at most 10 s late.
+	MissedSkip
+)
+
+// JobOption configures [Client.Every]. [WithTTL] is one too.
+type JobOption interface {
+	applyToJob(*job)
+}
+
+type jobOption func(*job)
+
+func (o jobOption) applyToJob(j *job) { o(j) }
+func (o TTLOption) applyToJob(j *job) { j.ttl = time.Duration(o) }
+
+// WithTimeZone sets the IANA time zone of a cron expression, such as "Europe/Berlin". The default is UTC.
+func WithTimeZone(name string) JobOption {
+	return jobOption(func(j *job) { j.timeZone = name })
+}
+
+// WithMissedTicks sets the treatment of missed ticks.
+func WithMissedTicks(missed MissedTicks) JobOption {
+	return jobOption(func(j *job) { j.missed = missed })
+}
+
+// WithRepeat runs an interrupted tick again. By default, each tick starts at most once.
+func WithRepeat() JobOption {
+	return jobOption(func(j *job) { j.repeats = true })
+}
+
+// WithTimeLimit cancels a run's context after this time, with the cause [ErrDeadlineExceeded]. The run has then failed.
+// Work that has not ended 10 s later loses its claim, and can overlap with the runs of other replicas.
+func WithTimeLimit(limit time.Duration) JobOption {
+	return jobOption(func(j *job) { j.timeLimit = &limit })
+}
+
+// WithGrace lets a running tick continue for this time after the context of [Client.Every] has ended.
+func WithGrace(grace time.Duration) JobOption {
+	return jobOption(func(j *job) { j.grace = grace })
+}
+
+// Tick is a claimed run of a job.
+type Tick struct {
+	*Fence
+	// Time is the scheduled time, which identifies the tick.
+	Time time.Time
+	// Attempt counts from 1. Only [WithRepeat] causes further attempts.
+	Attempt int
+}
+
+// Every runs work once for each tick among all replicas of the job with this name. It goes on through outages of any
+// length, and returns after ctx and the work have ended. Its error is never nil.
+//
+// spec is an interval such as "30s", or a cron expression: five fields as in Debian, or six as in Spring. An error of the
+// work is logged and recorded, and the job goes on. A loss of the claim cancels the work's context with the cause
+// [ErrNotHeld] or [ErrSessionLost]. A run whose context was cancelled never counts as a success.
+//
+// Every fails with [ErrInvalidArgument] if the schedule is invalid or never fires, and with [ErrConflict] if other data
+// occupies a key of the job.
+func (c *Client) Every(
+	ctx context.Context, name, spec string, work func(context.Context, *Tick) error, options ...JobOption,
+) error {
+	if err := c.checkCall(ctx, name); err != nil {
+		return err
+	}
+	j := &job{client: c, name: name, keys: keysOfJob(name), work: work, logger: c.store.Logger().With("name", name)}
+	if err := j.configure(spec, options); err != nil {
+		return err
+	}
+	announceJob(c.store, name)
+
+	err := c.persist(ctx, name, func() error { return j.serve(untraced(ctx)) })
+	c.logEnd(ctx, name, err)
+	return err
+}
+
+// job is one replica. One transaction claims a tick: it creates the runner's key, and advances the record. A second one
+// records the end and deletes the claim. Clocks decide only when a replica tries. Times are milliseconds since 1970.
+type job struct {
+	client *Client
+	logger *slog.Logger
+	name   string
+	keys   jobKeys
+	work   func(context.Context, *Tick) error
+
+	schedule  *schedule.Schedule
+	timeZone  string
+	missed    MissedTicks
+	repeats   bool
+	ttl       time.Duration
+	timeLimit *time.Duration
+	grace     time.Duration
+
+	// since is the time from which ticks count if no run of this schedule is recorded.
+	since int64
+	// recordCreated is the create revision of the record's key.
+	recordCreated int64
+	// warning is the last logged reason for which this replica runs nothing.
+	warning string
+}
+
+// nextRun is a run that may be claimed once its time has come.
+type nextRun struct {
+	tickMs  int64
+	attempt uint32
+	doneMs  *int64
+	// request is the operator's request that this run fulfils.
+	request *mvccpb.KeyValue
+}
+
+func (j *job) configure(spec string, options []JobOption) (err error) {
+	for _, option := range options {
+		if option != nil {
+			option.applyToJob(j)
+		}
+	}
+
+	switch {
+	case j.work == nil:
+		return nilWork(j.name)
+	case j.timeLimit != nil && *j.timeLimit <= 0:
+		return store.Invalid("time limit must be greater than 0, omit it for no limit time_limit=%v", *j.timeLimit)
+	case j.grace < 0:
+		return store.Invalid("grace must not be negative grace=%v", j.grace)
+	case j.missed < MissedLatest || j.missed > MissedSkip:
+		return store.Invalid("missed ticks must be MissedLatest, MissedAll or MissedSkip missed=%d", j.missed)
+	}
+	if j.schedule, err = schedule.Parse(spec, j.timeZone, time.Now().UnixMilli()); err != nil {
+		return store.Invalid("%v", err)
+	}
+	return nil
+}
+
+// serve claims and runs ticks in one session.
+func (j *job) serve(ctx context.Context) error {
+	g, err := j.client.joinGroup(ctx, j.name, kindJob, j.schedule.String(), j.ttl)
+	if err != nil {
+		return err
+	}
+	defer g.leave()
+	defer g.view.Close()
+	claiming, cancel := store.Join(ctx, g.session.Context())
+	defer cancel()
+
+	// The view still shows a claim for a moment after its release.
+	var lastToken int64
+	for ctx.Err() == nil {
+		members, err := g.members()
+		if err != nil {
+			return err
+		}
+		last, err := j.readRecord(g)
+		if err != nil {
+			return err
+		}
+		claim := g.view.Get(j.keys.runner)
+		isOwn, err := g.owns(claim)
+		if err != nil {
+			return err
+		}
+
+		switch {
+		case !isOwn || claim.CreateRevision == lastToken:
+			err = j.claimOrWait(claiming, g, last, string(members[0].Value))
+		case last == nil:
+			err = store.Errorf(store.NotHeld, "record of the job was deleted key=%q", j.keys.last)
+		default:
+			lastToken = claim.CreateRevision
+			err = j.run(ctx, newFence(g.session, claim, store.NotHeld), *last)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return store.ContextError(ctx)
+}
+
+// readRecord returns the last run, or nil. A record that is new to this replica lets ticks count from now.
+func (j *job) readRecord(g *group) (*runRecord, error) {
+	stored := g.view.Get(j.keys.last)
+	if stored.GetCreateRevision() != j.recordCreated {
+		j.recordCreated = stored.GetCreateRevision()
+		j.since = time.Now().UnixMilli()
+	}
+	if stored == nil {
+		return nil, nil
+	}
+	return parseRunRecord(stored)
+}
+
+// claimOrWait sends the claim of a run that is due, or else waits for a change or for the next tick.
+func (j *job) claimOrWait(ctx context.Context, g *group, last *runRecord, scheduleInForce string) error {
+	now := time.Now().UnixMilli()
+	wake := now + sleepMaxMs
+
+	switch {
+	case g.view.Get(j.keys.last) == nil:
+		// A claim that only required a missing record would repeat a tick after an operator has deleted it.
+		return g.tryClaim(ctx, when(absent(j.keys.last)).do(clientv3.OpPut(j.keys.last, noRecord)))
+	case scheduleInForce != j.schedule.String():
+		j.since = now
+		j.warn("job stands by until the replicas with another schedule have stopped",
+			"own", j.schedule.String(), "theirs", fmt.Sprintf("%.*s", shownCharsMax, scheduleInForce))
+	case last != nil && last.done() > now+skewMaxMs:
+		j.warn("last tick of the job is in the future, check the clocks, or delete its record", "key", j.keys.last)
+	case g.view.Get(j.keys.runner) == nil:
+		j.warning = ""
+		next, exists := j.nextRun(g, last, now)
+		if exists && next.tickMs <= now {
+			return g.tryClaim(ctx, j.claim(g, last, next))
+		}
+		if exists {
+			wake = min(wake, next.tickMs)
+		}
+	}
+	return g.awaitChange(ctx, time.Duration(wake-now)*time.Millisecond)
+}
+
+func (j *job) warn(reason string, attributes ...any) {
+	if j.warning != reason {
+		j.warning = reason
+		j.logger.Warn(reason, attributes...)
+	}
+}
+
+// nextRun returns the repetition of an interrupted run, else an operator's request, else the next tick (J-4, J-13).
+func (j *job) nextRun(g *group, last *runRecord, now int64) (next nextRun, exists bool) {
+	request := g.view.Get(j.keys.requested)
+	switch {
+	case request == nil && g.view.Get(j.keys.paused) != nil:
+		return nextRun{}, false
+	case j.repeats && last != nil && last.State == RunRunning:
+		return nextRun{tickMs: last.TickMs, attempt: oneMore(last.Attempt), doneMs: last.DoneMs}, true
+	case request != nil:
+		return nextRun{tickMs: now, attempt: 1, doneMs: new(j.done(last)), request: request}, true
+	}
+	tick, exists := j.nextTick(last, now)
+	return nextRun{tickMs: tick, attempt: 1}, exists
+}
+
+// done returns the time up to which the ticks are done. A new schedule does not catch up on older ticks.
+func (j *job) done(last *runRecord) int64 {
+	switch {
+	case last == nil:
+		return j.since
+	case last.Schedule == j.schedule.String():
+		return last.done()
+	}
+	return max(last.done(), j.since)
+}
+
+// nextTick returns the tick to run next, in the past or in the future (J-3).
+func (j *job) nextTick(last *runRecord, now int64) (tick int64, exists bool) {
+	first, exists := j.schedule.After(j.done(last))
+	if !exists || first > now || j.missed == MissedAll {
+		return first, exists
+	}
+
+	newest, exists := j.schedule.Until(now)
+	newest = max(newest, first)
+	if j.missed == MissedSkip && now-newest > lateMaxMs {
+		return j.schedule.After(now)
+	}
+	return newest, exists
+}
+
+// claim returns the transaction that starts a run, if the keys are still as the view shows them (J-1).
+func (j *job) claim(g *group, last *runRecord, next nextRun) change {
+	keys := j.keys
+	modified := g.view.Get(keys.last).ModRevision
+	paused := g.view.Get(keys.paused).GetCreateRevision()
+	record := runRecord{
+		Schedule:  j.schedule.String(),
+		DoneMs:    next.doneMs,
+		TickMs:    next.tickMs,
+		Attempt:   next.attempt,
+		Runner:    processName(),
+		State:     RunRunning,
+		StartedMs: time.Now().UnixMilli(),
+	}
+	if last != nil {
+		record.Number = last.Number + 1
+		record.Failing = last.withoutClaim().failures(modified)
+	}
+
+	txn := when(absent(keys.runner), modifiedAt(keys.last, modified), createdAt(keys.paused, paused))
+	txn = txn.do(putLeased(g.session, keys.runner, record.Runner), record.put(keys.last))
+	if last != nil {
+		txn = txn.do(last.archive(keys))
+	}
+	if next.request != nil {
+		txn.when = append(txn.when, modifiedAt(keys.requested, next.request.ModRevision))
+		txn = txn.do(clientv3.OpDelete(keys.requested))
+	}
+	return txn
+}

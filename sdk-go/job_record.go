@@ -1,0 +1,241 @@
+package folkmoot
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"math"
+	"slices"
+	"time"
+
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/folkmoot/folkmoot/sdk-go/internal/store"
+)
+
+const (
+	// runsKept is the number of runs that a job keeps, including the last one (J-12).
+	runsKept = 20
+	// recordBytesMax bounds the work of the parser. A runner writes far less.
+	recordBytesMax = 64 << 10
+	// errorCharsMax is the most characters of a work's error that the store keeps.
+	errorCharsMax = 1000
+	// noRecord is the value of a job's record before its first run.
+	noRecord = "null"
+)
+
+// RunState is the state of a [JobRun].
+type RunState string
+
+const (
+	// RunRunning means that the runner holds the claim.
+	RunRunning RunState = "running"
+	// RunSucceeded means that the work has returned nil.
+	RunSucceeded RunState = "succeeded"
+	// RunFailed means that the work has returned an error, or has exceeded its time limit.
+	RunFailed RunState = "failed"
+	// RunInterrupted means that the runner died, stopped or lost the claim. The work may be done in part, or whole.
+	RunInterrupted RunState = "interrupted"
+)
+
+// JobRun is one run of a job. Its times come from the runner's clock.
+type JobRun struct {
+	// Tick is the scheduled time. For a run that an operator has requested, it is the time of the claim.
+	Tick time.Time
+	// Attempt counts the attempts at this tick, from 1.
+	Attempt int
+	// Runner is the replica, as host:pid.
+	Runner string
+	State  RunState
+	// Error is the first 1,000 characters of the work's error.
+	Error   string
+	Started time.Time
+	// Ended is zero unless the end was recorded.
+	Ended time.Time
+}
+
+// LastRun returns the newest run of a job, or nil before the first. It fails with [ErrConflict] if other data occupies
+// the job's record.
+func (c *Client) LastRun(ctx context.Context, name string) (*JobRun, error) {
+	if err := c.checkCall(ctx, name); err != nil {
+		return nil, err
+	}
+
+	keys := keysOfJob(name)
+	response, err := c.store.Txn(ctx).Then(clientv3.OpGet(keys.last), clientv3.OpGet(keys.runner)).Commit()
+	if err != nil {
+		return nil, err
+	}
+	stored := firstKeyAt(response, 0)
+	if stored == nil {
+		return nil, nil
+	}
+	last, err := parseRunRecord(stored)
+	if last == nil {
+		return nil, err
+	}
+
+	if isClaimed := firstKeyAt(response, 1) != nil; !isClaimed {
+		return last.withoutClaim().public(), nil
+	}
+	return last.public(), nil
+}
+
+// jobKeys are the keys below the name of a job.
+type jobKeys struct {
+	last      string // the record of the last run
+	runner    string // the claim, on the lease of the runner
+	runs      string // prefix of the ring of earlier records
+	paused    string // exists while an operator has paused the job
+	requested string // exists from an operator's request for a run until its claim
+}
+
+func keysOfJob(name string) jobKeys {
+	return jobKeys{
+		last:      name + "/last",
+		runner:    name + "/runner",
+		runs:      name + "/runs/",
+		paused:    name + "/paused",
+		requested: name + "/requested",
+	}
+}
+
+// runRecord is the JSON of a run, which all SDKs share. Times are in milliseconds since 1970.
+type runRecord struct {
+	Schedule string `json:"schedule"`
+	// Number counts the runs, and selects the place in the ring.
+	Number uint64 `json:"number"`
+	// DoneMs is set for a requested run: the time up to which the schedule's ticks were done before it.
+	DoneMs *int64 `json:"done_ms,omitempty"`
+	// Failing holds the failures before this run.
+	Failing *failureStreak `json:"failing,omitempty"`
+	// IsStopped distinguishes an orderly stop of the replica from a crash.
+	IsStopped bool     `json:"is_stopped,omitempty"`
+	TickMs    int64    `json:"tick_ms"`
+	Attempt   uint32   `json:"attempt"`
+	Runner    string   `json:"runner"`
+	State     RunState `json:"state"`
+	Error     *string  `json:"error"`
+	StartedMs int64    `json:"started_ms"`
+	EndedMs   *int64   `json:"ended_ms"`
+}
+
+// failureStreak describes the runs that have failed or crashed since the last success.
+type failureStreak struct {
+	SinceMs  int64   `json:"since_ms"`
+	Revision int64   `json:"revision"`
+	Runs     uint32  `json:"runs"`
+	Error    *string `json:"error"` // of the last run; nil after a crash
+}
+
+// parseRunRecord returns nil before the first run, and fails if the key holds other data.
+func parseRunRecord(kv *mvccpb.KeyValue) (*runRecord, error) {
+	var record *runRecord
+	isParsed := len(kv.Value) <= recordBytesMax && json.Unmarshal(kv.Value, &record) == nil
+	if isParsed && record == nil {
+		return nil, nil
+	}
+
+	states := []RunState{RunRunning, RunSucceeded, RunFailed, RunInterrupted}
+	if isParsed && slices.Contains(states, record.State) && hasRequiredFields(kv.Value) {
+		return record, nil
+	}
+	return nil, store.Errorf(store.Conflict, "key holds no record of a job, delete it or choose another name key=%q", kv.Key)
+}
+
+// hasRequiredFields keeps a missing tick from counting as 1970, after which a job would catch up on decades.
+func hasRequiredFields(record []byte) bool {
+	var fields map[string]*json.RawMessage
+	if json.Unmarshal(record, &fields) != nil {
+		return false
+	}
+	required := []string{"schedule", "tick_ms", "attempt", "runner", "state", "started_ms"}
+	return !slices.ContainsFunc(required, func(name string) bool { return fields[name] == nil })
+}
+
+// done returns the time up to which the ticks of the schedule are done.
+func (r runRecord) done() int64 {
+	if r.DoneMs != nil {
+		return *r.DoneMs
+	}
+	return r.TickMs
+}
+
+// withoutClaim returns the record as it stands when its claim is gone.
+func (r runRecord) withoutClaim() runRecord {
+	if r.State == RunRunning {
+		r.State = RunInterrupted
+	}
+	return r
+}
+
+// ended returns the record of a run whose work has returned failure, which may be nil.
+func (r runRecord) ended(failure error) runRecord {
+	r.EndedMs = new(time.Now().UnixMilli())
+	r.State = RunSucceeded
+	if failure != nil {
+		r.State = RunFailed
+		r.Error = new(fmt.Sprintf("%.*s", errorCharsMax, failure))
+	}
+	return r
+}
+
+// failures returns the failures up to and including this run, whose record has the given revision (J-5).
+func (r runRecord) failures(revision int64) *failureStreak {
+	switch {
+	case r.State == RunSucceeded:
+		return nil
+	case r.State == RunRunning, r.State == RunInterrupted && r.IsStopped:
+		return r.Failing
+	}
+
+	streak := failureStreak{SinceMs: r.StartedMs, Revision: revision}
+	if r.Failing != nil {
+		streak = *r.Failing
+	} else if r.EndedMs != nil {
+		streak.SinceMs = *r.EndedMs
+	}
+
+	streak.Runs = oneMore(streak.Runs)
+	streak.Error = nil
+	if r.State == RunFailed {
+		streak.Error = new(fmt.Sprintf("%.*s", errorCharsMax, r.public().Error))
+	}
+	return &streak
+}
+
+func (r runRecord) put(key string) clientv3.Op {
+	// A record consists of numbers and text, so encoding cannot fail.
+	value, _ := json.Marshal(r)
+	return clientv3.OpPut(key, string(value))
+}
+
+// archive returns the put that keeps this record when the next run begins.
+func (r runRecord) archive(keys jobKeys) clientv3.Op {
+	// The last run has a key of its own.
+	place := r.Number % (runsKept - 1)
+	return r.withoutClaim().put(fmt.Sprint(keys.runs, place))
+}
+
+func (r runRecord) public() *JobRun {
+	run := &JobRun{
+		Tick:    time.UnixMilli(r.TickMs),
+		Attempt: int(r.Attempt),
+		Runner:  r.Runner,
+		State:   r.State,
+		Started: time.UnixMilli(r.StartedMs),
+	}
+	if r.Error != nil {
+		run.Error = *r.Error
+	}
+	if r.EndedMs != nil {
+		run.Ended = time.UnixMilli(*r.EndedMs)
+	}
+	return run
+}
+
+// oneMore increments a stored counter without overflow.
+func oneMore(count uint32) uint32 {
+	return min(count, math.MaxUint32-1) + 1
+}

@@ -1,0 +1,141 @@
+package folkmoot
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/bits"
+	"sync"
+	"time"
+
+	"github.com/folkmoot/folkmoot/sdk-go/internal/store"
+)
+
+const (
+	// stopMax is the time in which work must end after its time limit. Other replicas then go on without it (J-10).
+	stopMax = 10 * time.Second
+	// recordWait is the longest time for which a replica that stops waits for the record of its last run.
+	recordWait = 2 * time.Second
+)
+
+// run does the work of a claimed tick, and records its end. After an error, the caller's session ends the claim.
+func (j *job) run(ctx context.Context, claim *Fence, record runRecord) error {
+	defer claim.session.Hold("tick", j.name)()
+	defer claim.end(claim.released())
+	defer claim.watchKey().Stop()
+	state := RunInterrupted
+	endMeter := jobRunMetrics.start(j.client.store, j.name)
+	defer func() { endMeter(string(state)) }()
+
+	graceful, cancelGrace := outlasting(ctx, j.grace)
+	defer cancelGrace()
+	failure := j.superviseWork(graceful, claim, record)
+
+	recording, cancel := outlasting(ctx, recordWait)
+	defer cancel()
+	switch loss := claim.Check(); {
+	case j.timeLimit != nil && errors.Is(loss, store.DeadlineExceeded):
+		// Work that was stopped may return nil, or an error that hides the reason.
+		failure = errors.New(j.overdueText())
+	case errors.Is(loss, store.NotHeld):
+		j.logger.Warn("claim was gone at the end of the run", "tick_ms", record.TickMs, "error", failure)
+		return nil
+	case loss != nil:
+		return loss
+	case graceful.Err() != nil:
+		return j.recordStop(recording, claim, record)
+	}
+
+	record = record.ended(failure)
+	state = record.State
+	return j.recordEnd(recording, claim, record)
+}
+
+// superviseWork calls the work, beside the goroutines that watch its duration.
+func (j *job) superviseWork(ctx context.Context, claim *Fence, record runRecord) error {
+	var supervisors sync.WaitGroup
+	defer supervisors.Wait()
+	running, stop := context.WithCancel(claim.session.Context())
+	defer stop()
+	supervisors.Go(func() { j.warnOfPassingTicks(running) })
+	if j.timeLimit != nil {
+		supervisors.Go(func() { j.enforceTimeLimit(running, claim, record) })
+	}
+
+	ctx, cancel := store.Join(ctx, claim.valid)
+	defer cancel()
+	return j.work(ctx, &Tick{Fence: claim, Time: time.UnixMilli(record.TickMs), Attempt: int(record.Attempt)})
+}
+
+// warnOfPassingTicks warns of the first tick that passes, and then of the second, the fourth and so on.
+func (j *job) warnOfPassingTicks(ctx context.Context) {
+	started := time.Now()
+	previous := started.UnixMilli()
+	for passed := uint(1); ; passed++ {
+		tick, exists := j.schedule.After(previous)
+		if !exists || store.Sleep(ctx, time.UnixMilli(tick).Sub(time.UnixMilli(previous))) != nil {
+			return
+		}
+		previous = tick
+		if bits.OnesCount(passed) == 1 {
+			j.logger.Warn("ticks pass while the job is still running", "passed", passed, "running_for", time.Since(started))
+		}
+	}
+}
+
+func (j *job) overdueText() string {
+	return fmt.Sprintf("run exceeded its time limit time_limit=%v", *j.timeLimit)
+}
+
+func (j *job) enforceTimeLimit(ctx context.Context, claim *Fence, record runRecord) {
+	if store.Sleep(ctx, *j.timeLimit) != nil {
+		return
+	}
+	overdue := store.Errorf(store.DeadlineExceeded, "%s", j.overdueText())
+	overdue.Cause = context.DeadlineExceeded
+	claim.end(overdue)
+
+	if store.Sleep(ctx, stopMax) != nil {
+		return
+	}
+	j.logger.Error("work ignores its time limit, and only other replicas run ticks until it ends")
+	// If this fails, the end of the work tries again.
+	_ = j.recordEnd(ctx, claim, record.ended(errors.New("work did not stop: "+j.overdueText())))
+}
+
+// recordStop marks a run as given up in an orderly stop, so that it does not count as a crash (J-5).
+func (j *job) recordStop(ctx context.Context, claim *Fence, record runRecord) error {
+	if j.grace > 0 {
+		j.logger.Warn("run has not ended within the grace, and was interrupted", "grace", j.grace)
+	}
+	record.IsStopped = true
+	_, err := claim.deleteKey(ctx, record.put(j.keys.last))
+	return err
+}
+
+// recordEnd stores the end of a run and deletes its claim, in one transaction.
+func (j *job) recordEnd(ctx context.Context, claim *Fence, record runRecord) error {
+	logger := j.logger.With("tick_ms", record.TickMs)
+	if record.Error != nil {
+		logger.Error("job failed", "error", *record.Error)
+	}
+
+	var backoff store.Backoff
+	var retries store.RetryLog
+	wasHeld, err := claim.deleteKey(ctx, record.put(j.keys.last))
+	// A release without the result would make finished work run again.
+	for isFull(err) && j.client.pause(ctx, backoff.Next()) == nil {
+		retries.Failed(j.client.store.Logger(), j.name, "result of the work was not stored", err)
+		wasHeld, err = claim.deleteKey(ctx, record.put(j.keys.last))
+	}
+
+	switch {
+	case errors.Is(err, store.SessionLost):
+		// The session has logged the loss of the tick.
+	case err != nil:
+		logger.Warn("end of the run was not recorded", "error", err)
+	case !wasHeld:
+		logger.Warn("claim was gone at the end of the run")
+	}
+	return err
+}

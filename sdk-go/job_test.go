@@ -1,0 +1,162 @@
+package folkmoot
+
+import (
+	"context"
+	"errors"
+	"math/rand/v2"
+	"os"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"go.etcd.io/etcd/api/v3/mvccpb"
+
+	"github.com/folkmoot/folkmoot/sdk-go/internal/schedule"
+)
+
+func TestJ3_TheOptionSelectsAmongMissedTicks(t *testing.T) {
+	const minute = 60_000
+	eachMinute, _ := schedule.Parse("1m", "", 0)
+	for _, test := range []struct {
+		missed   MissedTicks
+		recorded string
+		lateMs   int64
+		minute   int64
+	}{
+		{MissedAll, "60s", 30_000, 2},
+		{MissedLatest, "60s", 30_000, 9},
+		{MissedSkip, "60s", 10_001, 10},
+		{MissedSkip, "60s", 10_000, 9},
+		{MissedAll, "1s", 30_000, 10},
+	} {
+		now := 9*minute + test.lateMs
+		j := job{schedule: eachMinute, missed: test.missed, since: now}
+		if tick, _ := j.nextTick(&runRecord{Schedule: test.recorded, TickMs: minute}, now); tick != test.minute*minute {
+			t.Errorf("%+v: got %d", test, tick)
+		}
+	}
+}
+
+func TestJ5_FailuresKeepTheirStartUntilARunSucceeds(t *testing.T) {
+	dice := rand.New(rand.NewPCG(1, 0))
+	states := []RunState{RunSucceeded, RunFailed, RunRunning}
+	var streak *failureStreak
+	var failedAt []int64
+	for revision := range int64(1000) {
+		run := runRecord{Failing: streak, State: states[dice.IntN(len(states))], IsStopped: dice.IntN(2) == 0, StartedMs: revision}
+		streak = run.withoutClaim().failures(revision)
+		if run.State == RunSucceeded {
+			failedAt = nil
+		} else if run.State == RunFailed || !run.IsStopped {
+			failedAt = append(failedAt, revision)
+		}
+
+		if (streak == nil) != (failedAt == nil) ||
+			streak != nil && (streak.Revision != failedAt[0] || streak.SinceMs != failedAt[0] || int(streak.Runs) != len(failedAt)) {
+			t.Fatalf("got %+v after failures at %v", streak, failedAt)
+		}
+	}
+}
+
+func TestJ5_OtherDataIsNoRecord(t *testing.T) {
+	valid := string(runRecord{State: RunRunning}.put("").ValueBytes())
+	for value, wanted := range map[string]error{
+		valid:    nil,
+		noRecord: nil,
+		"":       ErrConflict,
+		"{}":     ErrConflict,
+		strings.Replace(valid, `"tick_ms":0`, `"tick_ms":null`, 1): ErrConflict,
+		strings.Replace(valid, "running", "sleeping", 1):           ErrConflict,
+		valid + strings.Repeat(" ", recordBytesMax):                ErrConflict,
+	} {
+		if _, err := parseRunRecord(&mvccpb.KeyValue{Value: []byte(value)}); !errors.Is(err, wanted) {
+			t.Errorf("%.200s: %v", value, err)
+		}
+	}
+}
+
+func TestJ11_TheGraceCountsFromTheStop(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		started := time.Now()
+		ctx, cancel := context.WithTimeoutCause(t.Context(), time.Hour, errWorkBroke)
+		defer cancel()
+		graceful, cancel := outlasting(ctx, time.Minute)
+		defer cancel()
+
+		<-graceful.Done()
+		if time.Since(started) != time.Hour+time.Minute || context.Cause(graceful) != errWorkBroke {
+			t.Errorf("ended after %v with %v", time.Since(started), context.Cause(graceful))
+		}
+	})
+}
+
+func TestJ5_J11_AStopLetsTheRunFinishOrMarksIt(t *testing.T) {
+	for grace, wanted := range map[time.Duration]RunState{0: RunInterrupted, time.Hour: RunSucceeded} {
+		r := newRecipeTest(t)
+		ctx, stop := context.WithCancel(r.ctx)
+		r.expect(r.Every(ctx, "j", "10ms", func(ctx context.Context, tick *Tick) error {
+			stop()
+			return tick.Put(ctx, "data", "")
+		}, WithGrace(grace)), context.Canceled)
+
+		record, err := parseRunRecord(r.awaitKeys("j/", 1)[0])
+		r.expect(err, nil)
+		if last := record.withoutClaim(); last.State != wanted || last.failures(0) != nil {
+			t.Errorf("grace %v: %+v", grace, last)
+		}
+	}
+}
+
+func TestJ10_WorkThatIgnoresItsTimeLimitLosesItsClaim(t *testing.T) {
+	if os.Getenv("FOLKMOOT_SOAK") == "" {
+		t.Skip("waits for 10 s, set FOLKMOOT_SOAK=1")
+	}
+	r := newRecipeTest(t)
+	ctx, stop := context.WithCancel(r.ctx)
+	r.expect(r.Every(ctx, "j", "10ms", func(ctx context.Context, tick *Tick) error {
+		defer stop()
+		r.awaitKeys("j/runner", 0)
+		r.expect(context.Cause(ctx), ErrDeadlineExceeded)
+		r.expect(tick.Put(r.ctx, "data", ""), ErrNotHeld)
+		return nil
+	}, WithTimeLimit(time.Millisecond)), context.Canceled)
+
+	if run, err := r.LastRun(r.ctx, "j"); err != nil || !strings.HasPrefix(run.Error, "work did not stop") {
+		t.Errorf("%+v, %v", run, err)
+	}
+}
+
+func TestJ12_J13_M15_AnOperatorSeesAndSteersAJob(t *testing.T) {
+	t.Parallel()
+	r := newRecipeTest(t)
+	var runs atomic.Int32
+	r.start(func(ctx context.Context) error {
+		return r.Every(ctx, "nightly", "10ms", func(context.Context, *Tick) error {
+			runs.Add(1)
+			return errWorkBroke
+		})
+	})
+	r.until("a full ring", func() bool { return runs.Load() > runsKept+1 })
+	r.awaitKeys("nightly/runs/", runsKept-1)
+	r.awaitOutput("nightly", "problems")
+
+	r.command("job", "pause", "nightly")
+	r.awaitKeys("nightly/paused", 1)
+	r.awaitKeys("nightly/runner", 0)
+	before, _ := parseRunRecord(r.awaitKeys("nightly/last", 1)[0])
+	r.awaitOutput(errWorkBroke.Error(), "job", "runs", "nightly")
+
+	r.command("job", "run", "nightly")
+	r.awaitKeys("nightly/requested", 0)
+	r.awaitKeys("nightly/runner", 0)
+	after, _ := parseRunRecord(r.awaitKeys("nightly/last", 1)[0])
+	if after.Number != before.Number+1 || after.done() != before.TickMs {
+		t.Errorf("the requested run %+v follows %+v", after, before)
+	}
+
+	paused := runs.Load()
+	r.command("job", "resume", "nightly")
+	r.until("a further tick", func() bool { return runs.Load() > paused })
+}
