@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from stage import Program, Stage, node, python, ruby, rust
+from stage import Program, Stage, go, node, python, ruby, rust
 
 ELECTION = "example/report/leader"
 LAST = "example/report/last"
 COMMANDS = {
     "python": python("leader-election/replica.py"),
+    "go": go("example-replica"),
     "ruby": ruby("leader-election/replica.rb"),
     "node": node("leader-election/replica.mjs"),
     "rust": rust("example-replica"),
@@ -15,7 +16,7 @@ COMMANDS = {
 
 
 def play(stage: Stage) -> None:
-    """Start four replicas, end three leaderships, and check all writes."""
+    """Start five replicas, end four leaderships, and check all writes."""
     first_revision = stage.client.get_range(LAST).header.revision + 1
 
     def start(name: str) -> Program:
@@ -51,16 +52,19 @@ def play(stage: Stage) -> None:
     paused.expect("^waiting")
     leader.expect(r"^report \d+")
 
-    stage.say("delete the leader's key; the store rejects its next write")
-    present = stage.client.leader(ELECTION)
-    assert present is not None
-    assert present.token == new_token
-    stage.client.delete(present.key)
-    deposed = leader
-    rejected = deposed.expect(r"^rejected token=(\d+)")
-    assert int(rejected[1]) == new_token, rejected
-    leader, token = leader_of(list(replicas.values()))
-    assert token > new_token
+    # Twice, so that each language leads once.
+    for _ in range(2):
+        stage.say("delete the leader's key; the store rejects its next write")
+        present = stage.client.leader(ELECTION)
+        assert present is not None
+        assert present.token == new_token
+        stage.client.delete(present.key)
+        deposed = leader
+        rejected = deposed.expect(r"^rejected token=(\d+)")
+        assert int(rejected[1]) == new_token, rejected
+        token = new_token
+        leader, new_token = leader_of(list(replicas.values()))
+        assert new_token > token
 
     history = written(stage, first_revision)
     stage.say(
@@ -74,7 +78,7 @@ def play(stage: Stage) -> None:
     assert len({(name, token) for _, name, token in history}) == len(set(tokens)), (
         "two replicas had the same token"
     )
-    assert len(set(tokens)) == 4, "expected four leaderships"
+    assert len(set(tokens)) == 5, "expected five leaderships"
 
 
 def written(stage: Stage, first_revision: int) -> list[tuple[int, str, int]]:
