@@ -23,6 +23,7 @@ nav:
           - Rust: ../sdk-rust/README.md
           - Python: ../sdk-python/README.md
           - Node: ../sdk-node/README.md
+          - Go: ../sdk-go/README.md
           - Java and Kotlin: ../sdk-jvm/README.md
           - Spring Boot: spring.md
           - Ruby: ../sdk-ruby/README.md
@@ -127,6 +128,7 @@ nav:
       - Python: api/python.md
       - Python, blocking: api/python-sync.md
       - Node: api/node/index.html
+      - Go: api/go.md
       - Java: api/java/io/folkmoot/package-summary.html
       - Kotlin: api/kotlin/index.html
       - Protocol messages: ../proto/README.md
@@ -143,6 +145,7 @@ nav:
           - Robustness checks of etcd: ../testing/robustness/README.md
           - Power cuts: ../testing/power_cuts/README.md
           - Conformance of the SDKs: ../testing/conformance/README.md
+          - Test vectors for Go: ../sdk-go/testdata/README.md
           - Stories of releases: ../testing/stories/README.md
           - Third-party software: ../testing/compat/README.md
           - Mutants: mutants.md

@@ -1,6 +1,6 @@
 # Rules for the documentation site. The Makefile at the root includes this file.
 
-.PHONY: docs docs-check docs-rust docs-node docs-java docs-kotlin docs-parity
+.PHONY: docs docs-check docs-rust docs-node docs-java docs-kotlin docs-go docs-parity
 
 DOCS := $(abspath $(TARGET))/docs
 DOCS_API := $(DOCS)/api
@@ -9,8 +9,9 @@ MKDOCS := NO_MKDOCS_2_WARNING=1 $(DOCS)/python/bin/mkdocs build
 
 ##@ Documentation
 
-docs: $(DOCS)/python/ready docs-rust docs-node docs-java docs-kotlin docs-parity ## build the site, with the API references
-	DOCS_API=$(DOCS_API) DOCS_PARITY=$(DOCS)/parity.md DOCS_PYTHON_API=true $(MKDOCS) --site-dir $(SITE)
+docs: $(DOCS)/python/ready docs-rust docs-node docs-java docs-kotlin docs-go docs-parity ## build the site, with the API references
+	DOCS_API=$(DOCS_API) DOCS_PARITY=$(DOCS)/parity.md DOCS_GO=$(DOCS)/go.md DOCS_PYTHON_API=true \
+		$(MKDOCS) --site-dir $(SITE)
 	@echo 'open $(SITE)/index.html; the search needs a server: $(PYTHON) -m http.server -d $(SITE)'
 
 docs-check: $(DOCS)/python/ready ## check the links and anchors of all Markdown files
@@ -30,6 +31,10 @@ docs-rust: | $(DOCS_API)
 	rm -rf $(TARGET)/doc $(DOCS_API)/rust
 	$(CARGO) doc --release --locked --no-deps -p folkmoot-client --features full
 	cp -R $(TARGET)/doc $(DOCS_API)/rust
+
+docs-go: setup-go | $(DOCS_API)
+	cd sdk-go && go list -f '{{.Name}} {{.ImportPath}}' ./... | grep -v /internal/ | while read -r name path; do \
+		printf '\n## %s\n\n```text\n' $$name; go doc -all $$path; echo '```'; done > $(DOCS)/go.md
 
 docs-parity: | $(DOCS_API)
 	$(CARGO) run --quiet --release --locked -p folkmoot-parity -- tables > $(DOCS)/parity.md

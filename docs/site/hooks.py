@@ -31,7 +31,10 @@ REFERENCES = {
     "sdk-node/src/index.ts": "api/node/index.html",
     "sdk-jvm/src/main/java/io/folkmoot": "api/java/io/folkmoot/package-summary.html",
     "sdk-jvm/src/main/kotlin/io/folkmoot/kotlin": "api/kotlin/index.html",
+    "sdk-go": "api/go.html",
 }
+# Pages that go on with generated text, and the variable that names its file.
+APPENDICES = {"parity.md": "DOCS_PARITY", "api/go.md": "DOCS_GO"}
 HTML_LINK = re.compile(r'(<(?:a|img|source)\b[^>]*?\b(?:href|src|srcset)=")([^"]*)')
 REMOTE_RESOURCE = re.compile(
     r"""(?:<(?:script|img|iframe)\b[^>]*\bsrc=|<link\b(?![^>]*canonical)[^>]*\bhref=|@import\s*|\burl\()"""
@@ -168,8 +171,9 @@ def on_files(files, config):
 
 def on_page_markdown(markdown, page, **_):
     links.page = page.file
-    if page.file.src_uri == "parity.md" and (tables := os.environ.get("DOCS_PARITY")):
-        markdown += Path(tables).read_text()
+    variable = APPENDICES.get(page.file.src_uri)
+    if variable and (appendix := os.environ.get(variable)):
+        markdown += Path(appendix).read_text()
     # Removes rustdoc's attributes, as in "rust,no_run".
     return re.sub(r"^(```\w+),.*", r"\1", markdown, flags=re.MULTILINE)
 
