@@ -28,7 +28,7 @@ setup-dist: setup setup-etcd console/node_modules/.ready
 	@scripts/setup buildah
 
 # The quick starts also run against etcd.
-setup-packages: setup setup-zig setup-ruby console/node_modules/.ready sdk-node/node_modules/.ready
+setup-packages: setup setup-zig setup-ruby setup-go console/node_modules/.ready sdk-node/node_modules/.ready
 	@scripts/setup jvm
 	@scripts/setup packaged-etcd
 
@@ -116,7 +116,7 @@ check-windows: tools setup-zig ## build the Python SDK for Windows, and test it 
 # The quick starts of the SDK READMEs, with the packages that users install. ARGS=--rust adds the one for Rust, which is
 # compiled first.
 quick-starts: PROFILE = release
-quick-starts: setup-ruby build python-wheel node-dev jvm-dev ## run the quick starts of the READMEs with the packages that users install
+quick-starts: setup-ruby setup-go build python-wheel node-dev jvm-dev ## run the quick starts of the READMEs with the packages that users install
 	cd sdk-node && $(IN_NODE) npm pack --silent --pack-destination $(LOCAL_PACKAGES)
 	scripts/packages --profile $(PROFILE) --out $(LOCAL_PACKAGES) native jar gem
 	$(IN_MAVEN) $(IN_NODE) $(PYTHON) scripts/quick-starts $(ARGS) $(FOLKMOOT) $(LOCAL_PACKAGES)
