@@ -50,13 +50,13 @@ minimal-build: ## build with the oldest supported Rust and without RocksDB, and 
 
 # Each part is a target of an included file. PART_TIMEOUT limits each part, in seconds. The stages are: the builds; the
 # tests that compute; the tests that wait for real deadlines; the console and others that do both; and chaos, which
-# limits the time without a write. The simulator has no real clock, and gets the CPU time that the others leave.
-# The long parts of a stage come first, so that its lanes end together.
+# limits the time without a write. The simulator and the checks of Go have no real clock, and get the CPU time that the
+# others leave. The long parts of a stage come first, so that its lanes end together.
 PARTS ?= programs client-tools then clients \
-	then idle:sim unit oracle quick-starts virtual-time doctests crash slips certificates attacks-dose \
-	python-lint node-lint console-lint examples-lint \
-	then operations-rest conformance examples-test operations-founding python-test node-test deadlines software \
-	compat recipes jvm spring ruby \
+	then idle:sim idle:go-lint idle:go-cross unit oracle quick-starts virtual-time doctests crash slips certificates \
+	attacks-dose python-lint node-lint console-lint examples-lint \
+	then operations-rest conformance go-conformance examples-test operations-founding python-test node-test deadlines \
+	go-test software compat recipes jvm spring ruby \
 	then console-test discovery operations-backups stories-dose operations-moves testkit tour then chaos
 # The soak also runs five members, and the scenarios, the examples and the console on etcd.
 test: export ROUNDS = 2

@@ -40,7 +40,7 @@ programs: setup console
 
 DISCOVERY := $(abspath $(TARGET))/discovery
 # Downloads and compiles the parts of the SDKs that do not need cargo.
-client-tools: go-recipes $(DISCOVERY)/ready $(PYTHON_ENV)/ready sdk-node/node_modules/.ready
+client-tools: go-recipes go-dev go-race-dev $(DISCOVERY)/ready $(PYTHON_ENV)/ready sdk-node/node_modules/.ready
 
 # Builds the SDKs once. With CLIENTS_READY, the parts do not build them again, because they run in parallel.
 clients:

@@ -26,11 +26,13 @@ jobs:
         run: |
           rustup update stable
           echo "version=$(rustc --version | cut -d ' ' -f 2)" >> "$GITHUB_OUTPUT"
-      # .ci/run keeps its working tree, the target directory and the newest etcd in this folder.
+      # .ci/run keeps its working tree, the target directory and the newest etcd in the first folder.
       - id: cache
         uses: actions/cache/restore@27d5ce7f107fe9357f9df03efb73ab90386fccae # v5.0.5
         with:
-          path: ~/.cache/folkmoot
+          path: |
+            ~/.cache/folkmoot
+            ~/.cache/go-build
           key: ci-${{ runner.arch }}-${{ steps.rust.outputs.version }}-${{ hashFiles('Cargo.lock') }}
           restore-keys: ci-${{ runner.arch }}-${{ steps.rust.outputs.version }}-
       - id: setup
@@ -38,10 +40,12 @@ jobs:
       # The tests of a full disk mount a tmpfs, which needs root. In CI they fail without it.
       - run: |
           sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" .ci/run
-          sudo chown -R "$USER" ~/.cache/folkmoot
+          sudo chown -R "$USER" ~/.cache/folkmoot ~/.cache/go-build
       # Only main saves the cache, which takes gigabytes. Pull requests restore it.
       - if: github.ref == 'refs/heads/main' && steps.cache.outputs.cache-hit != 'true'
         uses: actions/cache/save@27d5ce7f107fe9357f9df03efb73ab90386fccae # v5.0.5
         with:
-          path: ~/.cache/folkmoot
+          path: |
+            ~/.cache/folkmoot
+            ~/.cache/go-build
           key: ${{ steps.cache.outputs.cache-primary-key }}

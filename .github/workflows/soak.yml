@@ -47,7 +47,9 @@ jobs:
       # The workflow `ci` saves this cache.
       - uses: actions/cache/restore@27d5ce7f107fe9357f9df03efb73ab90386fccae # v5.0.5
         with:
-          path: ~/.cache/folkmoot
+          path: |
+            ~/.cache/folkmoot
+            ~/.cache/go-build
           key: ci-${{ runner.arch }}-${{ steps.rust.outputs.version }}-${{ hashFiles('Cargo.lock') }}
           restore-keys: ci-${{ runner.arch }}-${{ steps.rust.outputs.version }}-
       # Loop devices, namespaces and containers need root. A failed test keeps its evidence in TMPDIR, whose name is short
