@@ -107,6 +107,12 @@ func TestCF4_ARequiredValueIsMissingAlsoWithoutItsSection(t *testing.T) {
 	must(t, err)
 }
 
+func TestC11_TheBytesOfAValueInBase64AreHidden(t *testing.T) {
+	for _, verb := range []string{"%s", "%q", "%x", "%v"} {
+		equal(t, redact("bad key "+fmt.Sprintf(verb, []byte("hunter2")), "aHVudGVyMg=="), "bad key ***")
+	}
+}
+
 func TestC11_NoUsualSpellingOfAValueSurvivesInAMessage(t *testing.T) {
 	alphabet := []rune("JKQXZjkqxz789 \"\\\n%/-ä")
 	random := rand.New(rand.NewPCG(1, 0))

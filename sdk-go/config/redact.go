@@ -1,7 +1,9 @@
 package config
 
 import (
+	"encoding/base64"
 	"encoding/json"
+	"fmt"
 	"net/url"
 	"regexp"
 	"slices"
@@ -75,6 +77,13 @@ func (m *mask) hideTree(tree any) {
 		})
 		for _, form := range slices.Compact([]string{tree, quoted[1 : len(quoted)-1], decoded}) {
 			m.hideValue(lowerASCII(form))
+		}
+
+		// A field of type []byte receives the decoded text, which a message may show with any of these verbs.
+		if bytes, err := base64.StdEncoding.DecodeString(tree); err == nil && len(bytes) > 0 {
+			for _, verb := range []string{"%s", "%q", "%x", "%v"} {
+				m.hideValue(lowerASCII(fmt.Sprintf(verb, bytes)))
+			}
 		}
 	}
 }
