@@ -370,7 +370,7 @@ def test_a_full_record_still_receives_the_health_of_its_node(stage):
     stage.start_agent()
     stage.register(Name="web", Meta={"padding": "x" * 62_000})
     put(stage, "agent/check/register", {"Name": "load", "TTL": "1h", "Notes": "x" * 7000})
-    until(lambda: stage.statuses("web") == ["critical"])
+    assert stage.statuses("web") == ["critical"]
     assert stage.api("/v1/agent/check/register", {"Name": "more", "TTL": "1h", "Notes": "x" * 7000}).status == 400
 
 
