@@ -465,7 +465,12 @@ impl LocalServices {
                 }
                 let shown = key.as_ref().and_then(|(service, id)| view.instance(service, id));
                 let wanted = this.instance(&id);
-                shown.map(content) == wanted.as_ref().map(content)
+
+                // A full record shows a failed node only by its health. That may be worse than wanted after a drain.
+                let is_usable =
+                    |instance: &Instance| matches!(instance.health, Health::Up | Health::Degraded);
+                let lacks_failure = shown.is_some_and(is_usable) && !wanted.as_ref().is_some_and(is_usable);
+                !lacks_failure && shown.map(content) == wanted.as_ref().map(content)
             };
             let _ = this.namespace.view.subscribe().wait_for(matches_table).await;
             Ok(())
