@@ -206,7 +206,7 @@ impl From<Other> for StorageError {
             }
             Other::Consul => {
                 "data of Consul, Nomad or Vault, which only they can restore: for Consul, read the keys with consul \
-                 kv export, write them with folkmoot put, and register services with folkmoot agent"
+                 kv export, and write them with consul kv import to folkmoot agent --kv-writes"
             }
             Other::ZooKeeper => {
                 "data of ZooKeeper, which only it can restore: read the nodes with its client, and write them with \

@@ -59,7 +59,8 @@ impl Api {
         let outcome = timeout(STEP_TIME_MAX, withdrawal).await;
         let outcome = outcome.unwrap_or_else(|_| Err(Error::internal("no response from the store")));
         let outcome = outcome.map_err(|error| {
-            let text = "the agent stops, but its records and sessions may stay until they expire";
+            let text = "the agent stops, but its records and sessions may stay until they expire; end the \
+                        sessions through another agent, with session/node/NODE and session/destroy/ID";
             tracing::error!(%error, "{text}");
             Error::internal(format!("{text}: {error}"))
         });
