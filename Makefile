@@ -57,7 +57,8 @@ PARTS ?= programs client-tools then clients \
 	attacks-dose python-lint node-lint console-lint examples-lint \
 	then operations-rest conformance go-conformance examples-test operations-founding python-test node-test deadlines \
 	go-test software compat recipes jvm spring ruby \
-	then console-test discovery operations-backups stories-dose operations-moves testkit tour then chaos
+	then console-test discovery-rest discovery-configuration operations-moves operations-backups stories-dose testkit tour \
+	then chaos
 # The soak also runs five members, and the scenarios, the examples and the console on etcd.
 test: export ROUNDS = 2
 test: export SIZES = 3

@@ -193,6 +193,15 @@ $(DISCOVERY)/ready: testing/discovery/requirements.txt
 discovery: setup-test tools $(DISCOVERY)/ready ## test the agent with dig, HAProxy, Prometheus, py-consul and gRPC
 	$(IN_DISCOVERY) -m pytest -q testing/discovery -m 'not soak' $(ARGS)
 
+# The gate gives these tests two lanes. A new file belongs to the rest.
+ON_CONFIGURATION := test_configuration.py or test_publishing.py or test_secrets.py or test_templates.py
+.PHONY: discovery-configuration discovery-rest
+discovery-configuration:
+	$(MAKE) discovery ARGS='-k "$(ON_CONFIGURATION)"'
+
+discovery-rest:
+	$(MAKE) discovery ARGS='-k "not ($(ON_CONFIGURATION))"'
+
 discovery-soak: setup-test tools $(DISCOVERY)/ready ## also with the other gateways, Nomad, Vault, Go, Java and Node
 	testing/discovery/install $(DISCOVERY)
 	SOAK=1 $(IN_DISCOVERY) -m pytest -v testing/discovery $(ARGS)
