@@ -1,6 +1,7 @@
 """An agent with `--kv-writes`: the cases that no comparison with Consul can show."""
 
 import contextlib
+import itertools
 import json
 import random
 import socket
@@ -82,6 +83,75 @@ def test_a_write_without_cas_loses_no_race_against_other_values(stage):
         assert put(stage, f"busy?{query}").body is True
     assert put(stage, f"busy?cas={row(stage, 'busy')['ModifyIndex']}").body is False
     assert stage.api("/v1/kv/busy", method="DELETE").body is True
+
+
+@pytest.mark.parametrize("stage", STORES, indirect=True)
+def test_a_transaction_on_a_busy_key_succeeds_and_returns_the_keys_that_its_commit_found(stage):
+    relay = Relay(stage)
+    stage.start_agent(*WRITES)
+    holder = session(stage)
+    generator = random.Random(69)
+    numbers = itertools.count()
+
+    def disturb(data):
+        if b"consul/busy" in data:
+            stage.store.put("consul/busy", str(next(numbers)))
+
+    def stored_at(revision):
+        return stage.store.call("kv/range", key=b64("consul/busy"), revision=revision).get("kvs", [{}])[0]
+
+    relay.on_request = disturb
+    verbs = ["set", "lock", "get", "get-or-empty", "get-tree", "check-session"]
+    for case, (first, second) in enumerate(itertools.product(verbs, [*verbs, "unlock", "delete"])):
+        assert put(stage, f"busy?acquire={holder}").body is True
+        busy = [{"Verb": verb, "Key": "busy", "Session": holder, "Value": b64("own")} for verb in [first, second]]
+        others = [{"Verb": "set", "Key": f"other/{case}/{at}"} for at in range(generator.choice([1, 1, 62]))]
+        response = txn(stage, *busy, *others)
+        assert response.status == 200, (first, second, response.body)
+
+        rows = [result["KV"] for result in response.body["Results"]]
+        revision = rows[-1]["ModifyIndex"]
+        found = stored_at(revision - 1)
+        assert rows[0]["ModifyIndex"] == (revision if first in ["set", "lock"] else int(found["mod_revision"]))
+        assert rows[0]["Value"] == (found["value"] if first.startswith("get") else None)
+
+        value = b64("own") if {first, second} & {"set", "lock", "unlock"} else found["value"]
+        assert stored_at(revision).get("value") == (None if second == "delete" else value)
+
+
+@pytest.mark.parametrize("stage", STORES, indirect=True)
+def test_the_end_of_a_session_deletes_no_later_value_and_always_starts_the_delay(stage):
+    stage.start_agent(*WRITES)
+    holders = {behavior: session(stage, Behavior=behavior, LockDelay="60s") for behavior in ["release", "delete"]}
+    moments = ["compacted", "before", "after"]
+    keys = {"/".join(case): case for case in itertools.product(holders, moments, ["put", "delete", "replace"])}
+    for key, (behavior, _, _) in keys.items():
+        assert put(stage, f"{key}?acquire={holders[behavior]}").body is True
+
+    def change_keys(now):
+        for key, (_, moment, change) in keys.items():
+            if moment == now and change != "put":
+                stage.store.call("kv/deleterange", key=b64(f"consul/{key}"))
+            if moment == now and change != "delete":
+                stage.store.put(f"consul/{key}", "new")
+
+    # Without an agent, the locks outlast their sessions.
+    stage.stop_agent()
+    change_keys("compacted")
+    stage.store.call("kv/compaction", revision=stage.store.call("kv/range", key=b64("x"))["header"]["revision"])
+    change_keys("before")
+    for holder in holders.values():
+        stage.store.call("kv/deleterange", key=b64(f"consul/.folkmoot/live/sessions/{holder}"))
+    change_keys("after")
+
+    stage.start_agent(*WRITES)
+    successor = session(stage)
+    for key, (behavior, moment, change) in keys.items():
+        ends_with_session = behavior == "delete" and change == "put" and moment != "after"
+        expected = [] if ends_with_session or change == "delete" else [(b64("new"), None)]
+        rows = stage.api(f"/v1/kv/{key}").body or []
+        assert [(row["Value"], row.get("Session")) for row in rows] == expected, key
+        assert put(stage, f"{key}?acquire={successor}").body is False, key
 
 
 @pytest.mark.soak

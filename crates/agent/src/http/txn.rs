@@ -152,10 +152,9 @@ impl Api {
         check(&operation, scopes)?;
 
         let caller = store.caller(account.owner(), key);
-        let (outcome, _) = store.transact(&caller, std::slice::from_ref(&operation)).await?;
-        match outcome.refusals[..] {
-            [(_, refusal @ Refusal::UnknownSession)] => Err(Error::internal(refusal.describe(&operation))),
-            _ => Ok(document(&outcome.refusals.is_empty().into(), account)),
+        match store.write(&caller, &operation).await? {
+            Some(refusal @ Refusal::UnknownSession) => Err(Error::internal(refusal.describe(&operation))),
+            refusal => Ok(document(&refusal.is_none().into(), account)),
         }
     }
 

@@ -7,6 +7,7 @@
 //! - A write is sent again only if the store has certainly not applied it.
 
 mod changes;
+mod conditions;
 mod contact;
 pub mod history;
 pub mod layout;
@@ -14,12 +15,15 @@ mod leave;
 mod live;
 pub mod operations;
 mod plan;
+mod release;
 mod sessions;
 pub mod snapshot;
 mod trouble;
 mod upkeep;
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicU32;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use folkmoot_client::{Client, ErrorKind, Txn, TxnResponse};
@@ -29,10 +33,11 @@ use tokio::sync::{Notify, RwLock, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 
 pub use self::changes::Changes;
+pub use self::conditions::SESSIONS_MAX;
+use self::conditions::{Guard, conditions};
 use self::layout::Folder;
 use self::live::Live;
-use self::operations::{Operation, Outcome, Verb, evaluate};
-pub use self::plan::SESSIONS_MAX;
+use self::operations::{Commit, Operation, Outcome, Refusal, Verb, evaluate};
 use self::snapshot::{LoadError, Selection, Snapshot};
 use self::trouble::Trouble;
 use crate::limits::{Owner, Turn, Turns, Width, family};
@@ -61,6 +66,8 @@ pub struct Caller {
     /// Requests with different subjects wait in different queues.
     subject: String,
     start: Instant,
+    /// The attempts that have lost against other writers.
+    conflicts: AtomicU32,
     is_cut_off: watch::Receiver<bool>,
 }
 
@@ -75,6 +82,13 @@ impl Caller {
             result = step => return result,
             () = sleep_until(self.start + HOLD_TIME) => {}
             () = cut_off => {}
+        }
+
+        let conflicts = self.conflicts.load(Relaxed);
+        if conflicts > 1 && !*self.is_cut_off.borrow() {
+            return Err(Error::internal(format!(
+                "other writers keep changing the keys, the request had no effect, retry later conflicts={conflicts}"
+            )));
         }
         Err(Error::internal("store unreachable or busy, the request had no effect, retry later"))
     }
@@ -115,6 +129,15 @@ fn store_error(error: folkmoot_client::Error) -> Error {
         }
         _ => error,
     }
+}
+
+/// The last attempt to apply operations.
+struct Attempt {
+    snapshot: Snapshot,
+    outcome: Outcome,
+    guard: Guard,
+    /// `None` if there was nothing to write.
+    response: Option<TxnResponse>,
 }
 
 /// The keys and sessions below `--kv-prefix`.
@@ -161,7 +184,13 @@ impl Store {
     /// Starts the time of a request for a key or a session. Each top-level folder is one subject.
     pub fn caller(&self, owner: Owner, name: &str) -> Caller {
         let subject = family(name.split('/').next().unwrap_or_default()).to_owned();
-        Caller { owner, subject, start: Instant::now(), is_cut_off: self.is_cut_off.subscribe() }
+        Caller {
+            owner,
+            subject,
+            start: Instant::now(),
+            conflicts: AtomicU32::new(0),
+            is_cut_off: self.is_cut_off.subscribe(),
+        }
     }
 
     /// Reads the current records.
@@ -170,47 +199,72 @@ impl Store {
         caller.in_time(Box::pin(self.load_without_orphans(caller, selection))).await
     }
 
+    /// Applies one operation, or returns why it is refused.
+    pub async fn write(&self, caller: &Caller, operation: &Operation) -> Result<Option<Refusal>> {
+        let _turn = caller.turn(&self.writes, &caller.subject).await?;
+        let attempt = self.apply(caller, std::slice::from_ref(operation), Guard::Effect).await?;
+        Ok(attempt.outcome.refusals.first().map(|(_, refusal)| *refusal))
+    }
+
     /// Applies all operations or none. Also returns the snapshot, whose turn must last while the rows are in memory.
     pub async fn transact(&self, caller: &Caller, operations: &[Operation]) -> Result<(Outcome, Snapshot)> {
         let selection = operations::selection(operations);
         if !operations.iter().any(|operation| operation.verb.is_write()) {
             let snapshot = self.read(caller, &selection).await?;
-            return Ok((evaluate(&snapshot, operations, 0), snapshot));
+            return Ok((evaluate(&snapshot, operations, &Commit::PLANNED), snapshot));
         }
-        let _turn = caller.turn(&self.writes, &caller.subject).await?;
 
-        let (mut snapshot, response) = loop {
+        let _turn = caller.turn(&self.writes, &caller.subject).await?;
+        let Attempt { snapshot, outcome, guard, response } =
+            self.apply(caller, operations, Guard::Rows).await?;
+        let Some(response) = response else { return Ok((outcome, snapshot)) };
+        let revision = response.header.revision;
+        let before_commit = revision - i64::from(plan::has_changed(&response));
+        let mut commit = Commit { index: revision.unsigned_abs(), ..Commit::PLANNED };
+
+        // No condition can guard a tree against deletions.
+        let reads_tree = operations.iter().any(|operation| operation.verb == Verb::GetTree);
+        let has_guarded_rows = guard == Guard::Rows && !reads_tree;
+        if has_guarded_rows || before_commit == snapshot.revision {
+            return Ok((evaluate(&snapshot, operations, &commit), snapshot));
+        }
+
+        // The keys are read again, as the commit has found them.
+        let read_at = snapshot.revision;
+        drop((snapshot, outcome.rows));
+        let reload = tokio::time::timeout(HOLD_TIME, Box::pin(self.load(caller, &selection, before_commit)));
+        let Ok(Ok(found)) = reload.await else {
+            return Err(Error::internal(
+                "the transaction has been applied, but its results could not be read",
+            ));
+        };
+        let written = outcome.effect.keys.into_keys();
+        commit.overwritten =
+            written.filter(|name| found.modified_at(Folder::Values, name) > read_at).collect();
+        Ok((evaluate(&found, operations, &commit), found))
+    }
+
+    /// Reads, evaluates and commits, until that succeeds or is refused. Only the first attempt uses `guard`.
+    async fn apply(&self, caller: &Caller, operations: &[Operation], mut guard: Guard) -> Result<Attempt> {
+        let selection = operations::selection(operations);
+        loop {
             let snapshot = caller.in_time(Box::pin(self.load_without_orphans(caller, &selection))).await?;
-            let outcome = evaluate(&snapshot, operations, u64::MAX);
+            let outcome = evaluate(&snapshot, operations, &Commit::PLANNED);
             if !outcome.refusals.is_empty() || outcome.effect.is_empty() {
-                return Ok((outcome, snapshot));
+                return Ok(Attempt { snapshot, outcome, guard, response: None });
             }
             self.admit_locks(&snapshot, &outcome)?;
 
-            let transaction = plan::transaction(&snapshot, operations, &outcome.effect);
-            if let Some(response) = self.commit(transaction).await? {
-                break (snapshot, response);
+            let conditions = conditions(&snapshot, operations, &outcome.effect, guard);
+            let transaction = plan::transaction(&snapshot, &outcome.effect, conditions);
+            if let Some(response) = self.commit(caller, transaction).await? {
+                if plan::has_changed(&response) {
+                    self.catch_up(response.header.revision).await;
+                }
+                return Ok(Attempt { snapshot, outcome, guard, response: Some(response) });
             }
-        };
-
-        let revision = response.header.revision;
-        let has_changed = plan::has_changed(&response);
-        if has_changed {
-            self.catch_up(revision).await;
+            guard = Guard::Effect;
         }
-
-        // No condition can guard a tree against deletions. So the trees are read again, as the commit has found them.
-        let before_commit = revision - i64::from(has_changed);
-        let reads_tree = operations.iter().any(|operation| operation.verb == Verb::GetTree);
-        if reads_tree && before_commit != snapshot.revision {
-            drop(snapshot);
-            let reload = Box::pin(self.load(caller, &selection, before_commit));
-            snapshot =
-                tokio::time::timeout(HOLD_TIME, reload).await.ok().and_then(Result::ok).ok_or_else(|| {
-                    Error::internal("the transaction has been applied, but its trees could not be read")
-                })?;
-        }
-        Ok((evaluate(&snapshot, operations, revision.unsigned_abs()), snapshot))
     }
 
     /// Fails if a new lock exceeds the share of its session's creator.
@@ -226,11 +280,12 @@ impl Store {
     }
 
     /// Sends a transaction once. Returns `None`, after a pause, if it was not applied and another attempt may succeed.
-    async fn commit(&self, transaction: Txn) -> Result<Option<TxnResponse>> {
+    async fn commit(&self, caller: &Caller, transaction: Txn) -> Result<Option<TxnResponse>> {
         let pause = match Box::pin(self.client.commit(transaction)).await {
             Ok(response) if response.succeeded => return Ok(Some(response)),
             Ok(_) => {
                 KV_CONFLICTS.add(1);
+                caller.conflicts.fetch_add(1, Relaxed);
                 CONFLICT_PAUSE_MAX.mul_f64(rand::random())
             }
             Err(error) if error.maybe_applied() || error.kind() == ErrorKind::ClusterReset => {

@@ -125,9 +125,21 @@ pub fn selection(operations: &[Operation]) -> Selection {
     selection
 }
 
-/// Evaluates operations in order. Changed keys get `index`.
-pub fn evaluate(snapshot: &Snapshot, operations: &[Operation], index: u64) -> Outcome {
-    let mut evaluation = Evaluation { snapshot, index, outcome: Outcome::default() };
+/// The write of a transaction, which gives its rows their indexes.
+pub struct Commit {
+    pub index: u64,
+    /// The keys that it has written although they had changed since they were read, perhaps to the same content.
+    pub overwritten: BTreeSet<String>,
+}
+
+impl Commit {
+    /// Stands for a write that has not been sent.
+    pub const PLANNED: Self = Self { index: u64::MAX, overwritten: BTreeSet::new() };
+}
+
+/// Evaluates operations in order.
+pub fn evaluate(snapshot: &Snapshot, operations: &[Operation], commit: &Commit) -> Outcome {
+    let mut evaluation = Evaluation { snapshot, commit, outcome: Outcome::default() };
     for (position, operation) in operations.iter().enumerate() {
         if let Err(refusal) = evaluation.apply(operation) {
             evaluation.outcome.refusals.push((position, refusal));
@@ -149,7 +161,7 @@ fn require(condition: bool, otherwise: Refusal) -> Result<(), Refusal> {
 
 struct Evaluation<'a> {
     snapshot: &'a Snapshot,
-    index: u64,
+    commit: &'a Commit,
     outcome: Outcome,
 }
 
@@ -229,10 +241,11 @@ impl Evaluation<'_> {
 
     /// Writes a key, unless that would change nothing. `entry` still has the old indexes.
     fn write(&mut self, name: &str, mut entry: Entry) {
-        if self.entry(name).as_ref() != Some(&entry) {
+        if self.entry(name).as_ref() != Some(&entry) || self.commit.overwritten.contains(name) {
             let stored = self.snapshot.record(Folder::Values, name);
-            entry.create_index = stored.map_or(self.index, |value| value.create_revision.unsigned_abs());
-            entry.modify_index = self.index;
+            entry.create_index =
+                stored.map_or(self.commit.index, |value| value.create_revision.unsigned_abs());
+            entry.modify_index = self.commit.index;
             self.outcome.effect.keys.insert(name.to_owned(), Some(entry.clone()));
         }
         self.report_without_value(name, entry);

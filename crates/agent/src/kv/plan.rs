@@ -1,24 +1,18 @@
 //! Turns the effect of Consul's operations into one transaction of the store. Performs no I/O.
 
-use std::collections::BTreeSet;
 use std::ops::Range;
 
 use bytes::Bytes;
-use folkmoot_client::{Compare, Delete, Is, Keys, Op, OpResponse, Put, Txn, TxnResponse};
+use folkmoot_client::{Compare, Delete, Keys, Op, OpResponse, Put, Txn, TxnResponse};
 
 use super::layout::{Entry, Folder, Meta, RESERVED, encode};
-use super::operations::{Effect, Operation, Verb};
+use super::operations::Effect;
 use super::snapshot::Snapshot;
 
-/// The store allows 128 conditions or operations, summed over the levels of nested transactions. 64 keys and these
-/// sessions leave room for three levels.
-pub const SESSIONS_MAX: usize = 32;
-/// A longer transaction has room for only one condition for each key.
-const OVERWRITES_MAX: usize = 24;
 const OPERATIONS_PER_LEVEL: usize = 8;
 
-/// Returns a transaction that applies `effect`, unless a record on which it depends has changed since the snapshot.
-pub fn transaction(snapshot: &Snapshot, operations: &[Operation], effect: &Effect) -> Txn {
+/// Returns a transaction that applies `effect` if all conditions hold.
+pub fn transaction(snapshot: &Snapshot, effect: &Effect, conditions: Vec<Compare>) -> Txn {
     let mut writes = Vec::new();
     for (name, entry) in &effect.keys {
         writes.extend(write_entry(snapshot, name, entry.as_ref()));
@@ -26,7 +20,7 @@ pub fn transaction(snapshot: &Snapshot, operations: &[Operation], effect: &Effec
     for tree in &effect.deleted_trees {
         writes.extend(delete_tree(tree, effect));
     }
-    conditions(snapshot, operations, effect).into_iter().fold(nest(writes), Txn::when)
+    conditions.into_iter().fold(nest(writes), Txn::when)
 }
 
 /// Returns whether a transaction has made a new revision. A deletion of nothing makes none.
@@ -39,62 +33,6 @@ pub fn has_changed(response: &TxnResponse) -> bool {
     })
 }
 
-/// Returns whether an operation writes its key whatever its value and its index are. It must then not lose a race
-/// against other values, or a distant agent could never write a busy key.
-fn overwrites(operation: &Operation, operations: &[Operation], effect: &Effect) -> bool {
-    let uses_of_key = operations.iter().filter(|other| other.key == operation.key).count();
-    matches!(operation.verb, Verb::Set | Verb::Delete | Verb::Lock | Verb::Unlock)
-        && uses_of_key == 1
-        && effect.keys.contains_key(&operation.key)
-        && operations.len() <= OVERWRITES_MAX
-}
-
-/// Returns the conditions that a key has at most got other values since the snapshot.
-fn unchanged_but_for_value(snapshot: &Snapshot, name: &str) -> [Compare; 3] {
-    let created = snapshot.record(Folder::Values, name).map_or(0, |value| value.create_revision);
-    let same_content = |folder: Folder| match snapshot.record(folder, name) {
-        Some(record) if record.mod_revision >= created => {
-            Compare::value(folder.key(name), Is::Equal, &record.value)
-        }
-        // A record that is older than its key would become valid with the same content.
-        _ => snapshot.unchanged(folder, name),
-    };
-    [
-        Compare::create_revision(name, Is::Equal, created),
-        same_content(Folder::Meta),
-        same_content(Folder::Locks),
-    ]
-}
-
-fn conditions(snapshot: &Snapshot, operations: &[Operation], effect: &Effect) -> Vec<Compare> {
-    let mut conditions = Vec::new();
-    let mut records = BTreeSet::new();
-    for operation in operations.iter().filter(|operation| !operation.verb.is_of_tree()) {
-        if overwrites(operation, operations, effect) {
-            conditions.extend(unchanged_but_for_value(snapshot, &operation.key));
-        } else {
-            records.insert((Folder::Values, &operation.key));
-        }
-
-        let needs_session = matches!(operation.verb, Verb::Lock | Verb::Unlock | Verb::CheckSession);
-        if needs_session {
-            records.insert((Folder::Sessions, &operation.session));
-        }
-    }
-
-    conditions.extend(records.into_iter().map(|(folder, name)| snapshot.unchanged(folder, name)));
-
-    // A key can look unchanged although another session has locked it and ended meanwhile.
-    // One range stands for the delays of all locked keys, because the number of conditions is limited.
-    let locks = operations.iter().filter(|operation| operation.verb == Verb::Lock);
-    let delays: BTreeSet<_> = locks.map(|lock| Folder::Delays.key(&lock.key)).collect();
-    if let (Some(first), Some(last)) = (delays.first(), delays.last()) {
-        let range = Keys::range(first.clone()..=last.clone());
-        conditions.push(Compare::mod_revision(range, Is::Less, snapshot.revision + 1));
-    }
-    conditions
-}
-
 fn write_entry(snapshot: &Snapshot, name: &str, entry: Option<&Entry>) -> Vec<Op> {
     let value = entry.map(|entry| entry.value.to_vec());
     let meta = entry.map(|entry| &entry.meta).filter(|meta| **meta != Meta::default());
@@ -104,7 +42,9 @@ fn write_entry(snapshot: &Snapshot, name: &str, entry: Option<&Entry>) -> Vec<Op
 
     let write = |(folder, content): (Folder, Option<Vec<u8>>)| match content {
         Some(content) => Some(Put::new(folder.key(name), content).into()),
-        None => snapshot.record(folder, name).map(|_| Delete::new(folder.key(name)).into()),
+        // The conditions of a write always cover the lock. The other records may have appeared since the snapshot.
+        None if folder == Folder::Locks && snapshot.record(folder, name).is_none() => None,
+        None => Some(Delete::new(folder.key(name)).into()),
     };
     records.into_iter().filter_map(write).collect()
 }

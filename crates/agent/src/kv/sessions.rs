@@ -1,20 +1,15 @@
-//! Creates, renews and ends sessions, and releases their locks.
+//! Creates, renews and ends sessions.
 
 use std::time::Duration;
 
 use folkmoot_client::{Compare, Delete, ErrorKind, KeyValue, Put, Txn};
-use futures_util::{StreamExt as _, stream};
 
-use super::layout::{Behavior, Folder, Session, encode, is_reserved};
-use super::snapshot::Selection;
+use super::layout::{Folder, Session, encode};
 use super::{Caller, Store};
 use crate::{Error, Result};
 
 /// Consul ends a session after twice its TTL. Patroni relies on that, and requests half the time that it needs.
 const TTL_FACTOR: u32 = 2;
-const CONCURRENT_RELEASES: usize = 8;
-/// A lock delay up to this length passes before the release, and needs no record.
-const AWAITED_DELAY_MAX: Duration = Duration::from_millis(100);
 
 fn random_id() -> String {
     let digits = format!("{:032x}", rand::random::<u128>());
@@ -51,7 +46,7 @@ impl Store {
                 put = put.lease(self.grant(caller, ttl * TTL_FACTOR).await?);
             }
             let with_id = |error: Error| Error::new(error.status, format!("{error} session={id}"));
-            if let Some(response) = self.commit(transaction.and_then(put)).await.map_err(with_id)? {
+            if let Some(response) = self.commit(caller, transaction.and_then(put)).await.map_err(with_id)? {
                 self.catch_up(response.header.revision).await;
                 return Ok(id);
             }
@@ -102,7 +97,7 @@ impl Store {
         let key = Folder::Sessions.key(id);
         while let Some(record) = self.get(caller, Folder::Sessions, id).await? {
             let deletion = Txn::new().when(Compare::exists(&key)).and_then(Delete::new(&key));
-            let Some(response) = self.commit(deletion).await? else { continue };
+            let Some(response) = self.commit(caller, deletion).await? else { continue };
             self.catch_up(response.header.revision).await;
 
             // The record is untrusted, and could name the lease of another program. An empty lease also expires.
@@ -117,59 +112,12 @@ impl Store {
         Ok(())
     }
 
-    /// Releases the locks of these keys whose sessions have ended. One failure does not stop the others.
-    pub(super) async fn release_all(&self, caller: &Caller, names: Vec<String>) -> Result<()> {
-        let releases = stream::iter(names).map(|name| self.release(caller, name));
-        let results: Vec<_> = releases.buffer_unordered(CONCURRENT_RELEASES).collect().await;
-        results.into_iter().collect()
-    }
-
-    /// Releases a lock if its session has ended, and starts its delay. Has no effect if another agent is faster.
-    async fn release(&self, caller: &Caller, name: String) -> Result<()> {
-        // A lock on another record must not make an agent change that record.
-        let is_value = !name.is_empty() && !is_reserved(name.as_bytes());
-        let folders = if is_value { &Folder::OF_ENTRY[..] } else { &[Folder::Locks] };
-        let keys = folders.iter().map(|folder| folder.key(&name)).collect();
-        let snapshot = self.load(caller, &Selection { keys, ..Selection::default() }, 0).await?;
-        if snapshot.orphans().is_empty() {
-            return Ok(());
-        }
-
-        let conditions = folders.iter().map(|folder| snapshot.unchanged(*folder, &name));
-        let mut transaction =
-            conditions.fold(Txn::new(), Txn::when).and_then(Delete::new(Folder::Locks.key(&name)));
-        let mut delay = Duration::ZERO;
-        if let Some(lock) = snapshot.entry(&name).and_then(|entry| entry.lock) {
-            delay = lock.delay();
-            transaction = match lock.behavior {
-                Behavior::Release => transaction.and_then(Put::new(&name, "").keep_value().keep_lease()),
-                Behavior::Delete => {
-                    transaction.and_then(Delete::new(&name)).and_then(Delete::new(Folder::Meta.key(&name)))
-                }
-            };
-        }
-
-        // The shortest lease would make a delay such as Patroni's millisecond much longer.
-        if delay <= AWAITED_DELAY_MAX {
-            tokio::time::sleep(delay).await;
-        } else {
-            let lease = self.grant(caller, delay).await?;
-            transaction = transaction.and_then(Put::new(Folder::Delays.key(&name), "").lease(lease));
-        }
-
-        let response = caller.retry(|| self.client.commit(transaction.clone())).await?;
-        if response.succeeded {
-            self.catch_up(response.header.revision).await;
-        }
-        Ok(())
-    }
-
     async fn get(&self, caller: &Caller, folder: Folder, name: &str) -> Result<Option<KeyValue>> {
         Ok(caller.retry(|| self.client.get(folder.key(name))).await?.kvs.pop())
     }
 
     /// Grants a lease that is bound to no connection, so that it outlives this agent.
-    async fn grant(&self, caller: &Caller, ttl: Duration) -> Result<i64> {
+    pub(super) async fn grant(&self, caller: &Caller, ttl: Duration) -> Result<i64> {
         Ok(caller.retry(|| self.client.lease_grant(ttl)).await?.id)
     }
 

@@ -115,10 +115,14 @@ impl Snapshot {
         self.records.values().filter_map(move |record| Some((folder.name(&record.key)?, record)))
     }
 
+    /// Returns the revision of the last change of a record; 0 if it is absent.
+    pub fn modified_at(&self, folder: Folder, name: &str) -> i64 {
+        self.record(folder, name).map_or(0, |record| record.mod_revision)
+    }
+
     /// Returns the condition that a record is still as it was read.
     pub fn unchanged(&self, folder: Folder, name: &str) -> Compare {
-        let revision = self.record(folder, name).map_or(0, |record| record.mod_revision);
-        Compare::mod_revision(folder.key(name), Is::Equal, revision)
+        Compare::mod_revision(folder.key(name), Is::Equal, self.modified_at(folder, name))
     }
 
     pub fn entry(&self, name: &str) -> Option<Entry> {
