@@ -34,6 +34,8 @@ type keeper struct {
 	tenure *tenure
 	// earlierLeases may still hold the record. To revoke one before it has moved would remove a live instance.
 	earlierLeases []clientv3.LeaseID
+	// renewals has a function for each earlier lease that is kept alive, which ends that.
+	renewals []context.CancelFunc
 	// unconfirmed has the start of each health that a write without a response may have stored.
 	unconfirmed map[Health]int64
 }
@@ -149,6 +151,7 @@ func (k *keeper) registerAgain(ctx context.Context) error {
 // register writes the record with a live session.
 func (k *keeper) register(ctx context.Context, onConflict OnConflict) error {
 	if k.tenure == nil || k.tenure.session.Check() != nil {
+		k.renewLostLease(ctx)
 		k.leaveSession()
 		session, err := k.store.OpenSession(ctx, store.SessionOptions{
 			TTL:             k.ttl,
@@ -175,6 +178,18 @@ func (k *keeper) register(ctx context.Context, onConflict OnConflict) error {
 	return nil
 }
 
+// renewLostLease keeps the record alive until it has moved, or until ctx ends. The lease outlives its session if the
+// store was down, and a full store grants no other.
+func (k *keeper) renewLostLease(ctx context.Context) {
+	if k.tenure == nil || len(k.renewals) >= earlierLeasesMax {
+		return
+	}
+	lost := k.tenure.session
+	ctx, cancel := context.WithCancel(ctx)
+	k.renewals = append(k.renewals, cancel)
+	k.store.Go(func(context.Context) { k.store.Renew(ctx, lost.Lease(), lost.TTL()) })
+}
+
 func (k *keeper) leaveSession() {
 	if k.tenure == nil {
 		return
@@ -187,6 +202,11 @@ func (k *keeper) leaveSession() {
 }
 
 func (k *keeper) revokeEarlierLeases() {
+	for _, cancel := range k.renewals {
+		cancel()
+	}
+	k.renewals = nil
+
 	for _, lease := range k.earlierLeases {
 		// After a failure, the lease expires by itself.
 		k.store.Cleanup(func(ctx context.Context) { _, _ = k.store.Revoke(ctx, lease) })

@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/client/v3/naming/endpoints"
 	"go.uber.org/zap"
@@ -177,4 +178,40 @@ func (f *fixture) creations() []int64 {
 		revisions = append(revisions, f.record(instance.ID).GetCreateRevision())
 	}
 	return revisions
+}
+
+func TestR2_ARecordKeepsItsOldLeaseWhileTheStoreIsFull(t *testing.T) {
+	const ttl = 3 * time.Second
+	f := newFixture(t)
+	f.register("staying", "h:1", registry.WithTTL(ttl))
+	leaving := f.register("leaving", "h:2", registry.WithTTL(ttl))
+	before := f.record("staying")
+
+	etcd, err := clientv3.New(clientv3.Config{Endpoints: []string{f.store.Endpoint()}, Logger: zap.NewNop()})
+	f.ok(err)
+	defer etcd.Close()
+	alarm := func(action pb.AlarmRequest_AlarmAction) {
+		request := &pb.AlarmRequest{Action: action, MemberID: 1, Alarm: pb.AlarmType_NOSPACE}
+		_, err := pb.NewMaintenanceClient(etcd.ActiveConnection()).Alarm(f.ctx, request)
+		f.ok(err)
+	}
+	// This lease is not renewed, so its end shows that the TTL of the records has passed.
+	control, err := etcd.Grant(f.ctx, int64(ttl.Seconds())+1)
+	f.ok(err)
+
+	alarm(pb.AlarmRequest_ACTIVATE)
+	f.store.Stop()
+	time.Sleep(ttl)
+	f.store.Start()
+	f.await("the end of the TTL", func() bool {
+		remaining, err := etcd.TimeToLive(f.ctx, control.ID)
+		return err == nil && remaining.TTL < 0
+	})
+	f.equal(f.count(keyPrefix), 2)
+	f.ok(leaving.Deregister(f.ctx))
+	f.equal(f.count(keyPrefix), 1)
+
+	alarm(pb.AlarmRequest_DEACTIVATE)
+	f.await("a new lease", func() bool { return f.record("staying").GetLease() != before.Lease })
+	f.equal(f.creations(), []int64{before.CreateRevision})
 }

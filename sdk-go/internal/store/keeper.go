@@ -8,6 +8,7 @@ import (
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
 const (
@@ -183,9 +184,9 @@ func (g *leaseGroup) updateLeases(mayEnd bool) bool {
 	return true
 }
 
-func (g *leaseGroup) openStream(ctx context.Context, m *member, isBound bool) *stream[pb.LeaseKeepAliveResponse] {
+func (s *Store) openKeepalives(ctx context.Context, m *member, isBound bool) *stream[pb.LeaseKeepAliveResponse] {
 	kind := streamKind{method: pb.Lease_LeaseKeepAlive_FullMethodName, isBound: isBound, bytesMax: keepaliveBytesMax}
-	return openStream[pb.LeaseKeepAliveResponse](ctx, g.store, m, kind)
+	return openStream[pb.LeaseKeepAliveResponse](ctx, s, m, kind)
 }
 
 func (g *leaseGroup) connect(ctx context.Context) {
@@ -194,7 +195,7 @@ func (g *leaseGroup) connect(ctx context.Context) {
 	}
 	// A member has granted the lease, and the pool never becomes empty again.
 	m, _ := g.store.pool.pick(g.avoid)
-	g.stream = g.openStream(ctx, m, g.isBound)
+	g.stream = g.store.openKeepalives(ctx, m, g.isBound)
 
 	// Keepalives may have been lost with the last stream.
 	for _, lease := range g.leases {
@@ -285,24 +286,31 @@ func (g *leaseGroup) fallBack(ctx context.Context, lease *keptLease) {
 	}
 }
 
-// renewAt sends one keepalive on a stream of its own.
+// keepAliveOnce sends one keepalive on a stream of its own. The TTL is not positive if the lease is gone.
+func (s *Store) keepAliveOnce(ctx context.Context, m *member, lease clientv3.LeaseID) (ttl time.Duration, isAnswered bool) {
+	single := s.openKeepalives(ctx, m, false)
+	defer single.close()
+	single.send(&pb.LeaseKeepAliveRequest{ID: int64(lease)})
+
+	select {
+	case response := <-single.responses:
+		return seconds(response.TTL), s.checkHeader(response.Header, single.before, unordered) == nil
+	case <-single.ended:
+	case <-ctx.Done():
+	}
+	return 0, false
+}
+
+// renewAt renews a session outside the stream of its group.
 func (g *leaseGroup) renewAt(ctx context.Context, m *member, lease *keptLease) {
 	ctx, cancel := context.WithTimeout(ctx, lease.Remaining())
 	defer cancel()
 	sent := instantNow()
-	single := g.openStream(ctx, m, false)
-	single.send(&pb.LeaseKeepAliveRequest{ID: int64(lease.lease)})
-
-	select {
-	case response := <-single.responses:
-		if g.store.checkHeader(response.Header, single.before, unordered) == nil {
-			lease.acknowledged(sent, seconds(response.TTL))
-		}
-	case <-single.ended:
-		return
-	case <-ctx.Done():
+	ttl, isAnswered := g.store.keepAliveOnce(ctx, m, lease.lease)
+	if !isAnswered {
 		return
 	}
+	lease.acknowledged(sent, ttl)
 
 	if g.isBound {
 		select {

@@ -62,6 +62,35 @@ func (s *Store) revokeLater(lease clientv3.LeaseID, ttl time.Duration) {
 	})
 }
 
+// Renew keeps a lease without a session alive, until ctx ends or the store reports that the lease is gone.
+func (s *Store) Renew(ctx context.Context, lease clientv3.LeaseID, ttl time.Duration) {
+	interval := ttl / intervalDivisor
+	backoff := BackoffWithin(ttl)
+	var avoid *member
+	for ctx.Err() == nil {
+		// A member has granted the lease, and the pool never becomes empty again.
+		m, _ := s.pool.pick(avoid)
+		sent := time.Now()
+		attempt, cancel := context.WithTimeout(ctx, interval)
+		remaining, isAnswered := s.keepAliveOnce(attempt, m, lease)
+		if attempt.Err() == context.DeadlineExceeded {
+			s.silent(m, sent)
+		}
+		cancel()
+
+		switch {
+		case !isAnswered:
+			avoid = m
+			_ = backoff.Wait(ctx)
+		case remaining <= 0:
+			return
+		default:
+			backoff.Reset()
+			_ = Sleep(ctx, interval)
+		}
+	}
+}
+
 // TimeToLive returns the time until a lease expires. It is negative if the lease does not exist.
 func (s *Store) TimeToLive(ctx context.Context, lease clientv3.LeaseID) (time.Duration, error) {
 	var response pb.LeaseTimeToLiveResponse

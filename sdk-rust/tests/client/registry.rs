@@ -10,6 +10,7 @@ use folkmoot_client::recipes::registry::{
 };
 use folkmoot_client::{ErrorKind, Get, KeyValue, Put};
 use folkmoot_harness::Faults;
+use folkmoot_proto::etcdserverpb as pb;
 use futures_util::StreamExt as _;
 
 /// Waits for the next change. Returns the added, updated and removed instances.
@@ -478,6 +479,38 @@ on_each! {
         }
         let created = |kvs: &[KeyValue]| kvs.iter().map(|kv| kv.create_revision).collect::<Vec<_>>();
         assert_eq!(created(&records().await), created(&before));
+    }
+
+    async fn r_2_a_record_keeps_its_old_lease_while_the_store_is_full(server) {
+        let client = server.client().await;
+        let registry = client.registry("prod");
+        let ttl = Duration::from_secs(3);
+        let register = |id| registry.register(Instance::new("gw", "h:1").id(id)).ttl(ttl).open();
+        let mut staying = register("staying").await.unwrap();
+        let leaving = register("leaving").await.unwrap();
+        let records = async || client.get(Get::prefix("services/")).await.unwrap().kvs;
+        let before = records().await;
+
+        // This lease is not renewed, so its end shows that the TTL of the records has passed.
+        let control = client.session().ttl(ttl + Duration::from_secs(1)).allow_short_ttl().open().await.unwrap();
+        let control_lease = control.lease();
+        control.detach();
+        let action = pb::alarm_request::AlarmAction::Activate.into();
+        let full = pb::AlarmRequest { action, member_id: 1, alarm: pb::AlarmType::Nospace.into() };
+        client.messages().alarm(full).await.unwrap();
+        server.kill();
+        tokio::time::sleep(ttl).await;
+        server.restart();
+
+        let has_expired = async || matches!(client.lease_ttl(control_lease, false).await, Ok(None)).then_some(());
+        eventually("the end of the TTL", has_expired).await;
+        assert_eq!(records().await, before);
+        leaving.deregister().await.unwrap();
+        assert_eq!(records().await, before[1..]);
+
+        client.alarm_disarm(client.alarms().await.unwrap().remove(0)).await.unwrap();
+        soon("the new session", staying.event()).await.unwrap();
+        assert_eq!(records().await[0].create_revision, before[1].create_revision);
     }
 
     async fn r_9_an_edited_record_gets_its_lease_back_or_is_not_healthy(server) {

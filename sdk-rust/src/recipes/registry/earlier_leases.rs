@@ -1,6 +1,7 @@
-//! Renews the leases from which a group still has to move records.
+//! Renews the leases from which a registration or a group still has to move records.
 //!
-//! If a whole fleet restarts, its writes can take longer than the TTL. A keepalive needs no write.
+//! If a whole fleet restarts, its writes can take longer than the TTL, and a full store accepts none. A keepalive
+//! needs no write.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
@@ -37,7 +38,7 @@ impl EarlierLeases {
         self.0.iter().filter(|(_, renewal)| renewal.strong_count() > 0).map(|(id, _)| *id).collect()
     }
 
-    /// Starts or shares the renewal of a lease. Returns `None` beyond [`LEASES_MAX`]. `ttl` is that of the group.
+    /// Starts or shares the renewal of a lease. Returns `None` beyond [`LEASES_MAX`]. `ttl` is that of the caller.
     pub fn keep(&mut self, client: &Client, lease: i64, ttl: Duration) -> Option<Arc<Renewal>> {
         if let Some(renewal) = self.0.get(&lease).and_then(Weak::upgrade) {
             return Some(renewal);

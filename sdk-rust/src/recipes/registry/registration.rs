@@ -8,6 +8,7 @@ use futures_util::Stream;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::Registry;
+use super::earlier_leases::EarlierLeases;
 use super::health::{DesiredHealth, report, result_of, run_checks};
 use super::instance::{Health, Instance, unique};
 use super::reason::{HealthReport, HealthSetter};
@@ -179,6 +180,8 @@ impl RegisterBuilder {
             written,
             events,
             sessions: Vec::new(),
+            earlier_leases: EarlierLeases::default(),
+            renewals: Vec::new(),
         };
         connections.handle.spawn(async move {
             task.run(begun, stopped).await;

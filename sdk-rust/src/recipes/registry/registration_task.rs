@@ -10,6 +10,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep_until};
 
 use super::WRITE_ATTEMPTS_MAX;
+use super::earlier_leases::{EarlierLeases, Renewal};
 use super::health::DesiredHealth;
 use super::instance::{Health, Instance, unique};
 use super::reason::{HealthReport, HealthSetter, REASON_INTERVAL};
@@ -41,6 +42,9 @@ pub(super) struct RegistrationTask {
     /// The sessions whose lease the record may have, oldest first. Revoking one before the record has moved
     /// would remove a live instance.
     pub sessions: Vec<Session>,
+    pub earlier_leases: EarlierLeases,
+    /// Keeps the leases of the lost ones among these sessions alive.
+    pub renewals: Vec<Arc<Renewal>>,
 }
 
 enum End {
@@ -106,6 +110,10 @@ impl RegistrationTask {
     /// Puts the record with a live session. Returns that session and the revision.
     async fn begin(&mut self, attempt: Attempt) -> Result<(Session, i64)> {
         if self.sessions.last().is_none_or(|session| session.check().is_err()) {
+            // The lease outlives the session if the store was down, and a full store grants no other.
+            let renew = |lost: &Session| self.earlier_leases.keep(&self.client, lost.lease(), self.ttl);
+            self.renewals = self.sessions.iter().filter_map(renew).collect();
+
             let open = self.client.session().ttl(self.ttl).allow_short_ttl().keep_lease_on_loss();
             let bind = self.client.connections()?.options.bind_leases != Some(BindLeases::None);
             self.sessions.push(open.bind(bind).open().await?);
@@ -123,6 +131,7 @@ impl RegistrationTask {
 
     /// Revokes the leases of the lost sessions. A live session ends with its last clone.
     pub fn end_sessions(&mut self) {
+        self.renewals.clear();
         for session in self.sessions.drain(..).filter(|session| session.check().is_err()) {
             lease_keeper::give_up(session.connections(), session.deadline());
         }
@@ -160,12 +169,7 @@ impl RegistrationTask {
                     retry_log.failed(&self.name(), "registration failed", &error);
                     tokio::select! {
                         () = backoff.wait() => continue,
-                        request = stop.recv() => {
-                            if let Some(response) = request.unwrap_or_default().response {
-                                let _ = response.send(Ok(()));
-                            }
-                            return;
-                        }
+                        request = stop.recv() => return self.stop(request.unwrap_or_default()).await,
                     }
                 }
             };
@@ -193,13 +197,7 @@ impl RegistrationTask {
                     self.report_conflict();
                     return;
                 }
-                End::Stopped(Stop { failure, response }) => {
-                    let outcome = self.deregister(session, failure).await;
-                    if let Some(response) = response {
-                        let _ = response.send(outcome);
-                    }
-                    return;
-                }
+                End::Stopped(request) => return self.stop(request).await,
             }
         }
     }
@@ -485,6 +483,19 @@ impl RegistrationTask {
         let may_be_down =
             *self.written.borrow() == Some(Health::Down) || self.instance.health == Health::Down;
         may_be_down.then(HealthReport::shutting_down)
+    }
+
+    /// Deletes the record from whichever lease it has, and responds to the request.
+    async fn stop(&mut self, Stop { failure, response }: Stop) {
+        self.renewals.clear();
+
+        let mut outcome = Ok(());
+        for session in self.sessions.clone() {
+            outcome = outcome.and(self.deregister(session, failure.clone()).await);
+        }
+        if let Some(response) = response {
+            let _ = response.send(outcome);
+        }
     }
 
     /// Deletes the record if it still has this session's lease, and closes the session. Returns the first error.
