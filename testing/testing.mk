@@ -48,9 +48,9 @@ clients:
 
 NEXTEST = FOLKMOOT_BINARY=$(abspath $(FOLKMOOT)) "$$(scripts/setup which-nextest)" nextest run --release --locked $(ALL)
 
-# Tests that take minutes of CPU time, and run only in the soak. Those of the oracle test the tool on two etcds.
+# Tests that take much time, and run only in the soak. Those of the oracle test the tool on two etcds.
 ORACLE_CONTROLS := binary_id(folkmoot-oracle::against_etcd)
-LARGE_TESTS := test(with_ten_thousand_waiters)
+LARGE_TESTS := (test(with_ten_thousand_waiters) | test(one_report_after_a_long_outage))
 
 unit: setup-test tools ## run the Rust tests that have no deadline (ARGS selects some by name)
 	$(NEXTEST) --profile deadlines --ignore-default-filter -E 'not (default() | $(ORACLE_CONTROLS))' $(ARGS)

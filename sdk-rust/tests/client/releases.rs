@@ -34,6 +34,26 @@ on_each! {
         assert_eq!(*config.typed::<Value>().open().await.unwrap().current(), json!({ "first": "kept", "n": n }));
     }
 
+    async fn cf_20_a_reader_has_one_report_after_a_long_outage(server) {
+        // The session is lost within 10 s, and its own attempt to revoke the lease ends 10 s later.
+        const OUTAGE: Duration = Duration::from_secs(22);
+        let client = server.client().await;
+        let config = client.config("c");
+        let revision = config.publish().set("n", "1").commit().await.unwrap();
+        let mut reader = config.typed::<Value>().open().await.unwrap();
+        reader.next().await.unwrap();
+        config.wait(revision).finish().await.unwrap();
+        let reports = async || client.get(Get::prefix("config/c/readers/")).await.unwrap().kvs;
+        let old_lease = reports().await[0].lease;
+
+        server.kill();
+        tokio::time::sleep(OUTAGE).await;
+        server.restart();
+
+        let with_new = async || Some(reports().await).filter(|all| all.iter().any(|kv| kv.lease != old_lease));
+        assert_eq!(eventually("the new report", with_new).await.len(), 1);
+    }
+
     async fn cf_24_a_report_repeats_no_secret_and_no_reader_starts_with_a_purged_one(server) {
         let (private, public) = generate_key(false);
         let key_file = tempfile::NamedTempFile::new().unwrap();

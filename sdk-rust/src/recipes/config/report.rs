@@ -18,6 +18,7 @@ use crate::client::Client;
 use crate::environment;
 use crate::error::{Error, ErrorKind, Result};
 use crate::kv::{KeyValue, Put};
+use crate::outage::is_outage;
 use crate::selection::{Selection, Verdict};
 use crate::session::Session;
 
@@ -415,7 +416,15 @@ impl Reporter {
             return Ok(None);
         };
 
-        if self.session.take_if(|session| session.check().is_err()).is_some() {
+        if let Some(lost) = self.session.as_ref().filter(|session| session.check().is_err()) {
+            // A restarted store renews all leases. If the old report outlasted the new one's creation, a publisher would
+            // count it as a second reader that never confirms (CF-20).
+            if let Err(error) = self.client.lease_revoke(lost.lease()).await
+                && is_outage(&error)
+            {
+                return Err(error);
+            }
+            self.session = None;
             self.requeue();
         }
         let lease = match &self.session {
