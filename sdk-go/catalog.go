@@ -66,11 +66,20 @@ func recordGroup(ctx context.Context, session *store.Session, name string, kind 
 	}
 }
 
+// putRecord puts a record on the lease of a session, if the condition holds.
+func putRecord(
+	ctx context.Context, session *store.Session, condition clientv3.Cmp, key, value string,
+) (*clientv3.TxnResponse, error) {
+	if err := session.CheckAttachable(ctx, key); err != nil {
+		return nil, err
+	}
+	return when(condition).do(putLeased(session, key, value)).commit(ctx, session)
+}
+
 // recordLeader records an election on the lease of its leader, with the reason if its work has failed. It fails only if
 // the leadership is lost or ctx has ended.
 func recordLeader(ctx context.Context, leader *waiter, reason string) error {
-	put := putLeased(leader.session, kindElection.recordKey(leader.queue.name), reason)
-	response, err := when(leader.holds()).do(put).commit(ctx, leader.session)
+	response, err := putRecord(ctx, leader.session, leader.holds(), kindElection.recordKey(leader.queue.name), reason)
 	switch {
 	case ctx.Err() != nil:
 		return store.ContextError(ctx)
@@ -113,7 +122,7 @@ func keepRecorded(ctx context.Context, session *store.Session, key string, sprea
 		if err == nil && firstKeyAt(response, 0) == nil {
 			// The put outlasts the wait, so that the deletion cannot overtake it.
 			mayBeOwn = true
-			response, err = when(absent(key)).do(putLeased(session, key, "")).commit(session.Context(), session)
+			response, err = putRecord(session.Context(), session, absent(key), key, "")
 		}
 		if err != nil {
 			return err

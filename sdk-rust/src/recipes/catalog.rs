@@ -9,11 +9,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::retry::{commit_with_retry, read_key};
+use super::retry::{commit_with_retry, read_key, through_outages};
 use super::waiter::{Waiter, until_deleted};
+use crate::auth::{Access, Permission};
 use crate::client::Client;
 use crate::error::{Error, ErrorKind, Result};
-use crate::kv::{Compare, Delete, Is, Keys, Put, Txn};
+use crate::kv::{Compare, Delete, Is, Keys, Put, Txn, TxnResponse};
 use crate::outage::{is_explained, is_outage};
 use crate::scan;
 use crate::selection::SmallValues;
@@ -86,6 +87,54 @@ fn log_failure(name: &str, error: &Error) {
     }
 }
 
+/// Commits a transaction that puts the record `key` on the lease of `session`.
+///
+/// A keepalive needs the right to write each key of its lease, and so does the removal of such a key. While
+/// authentication is off, the store accepts a record that would cost the session later. So the client checks the right.
+async fn commit_leased(session: &Session, key: &[u8], txn: &Txn) -> Result<TxnResponse> {
+    let connections = session.connections();
+    if let Some(user) = connections.user()
+        && connections.current_token().is_none()
+    {
+        let check = through_outages(|| may_write(session.client(), &user, key));
+        // Boxed, because each leader would otherwise pay for the size of this future.
+        if !Box::pin(session.unless_lost(check)).await? {
+            let text = "no role would permit the record once authentication is enabled";
+            let key = String::from_utf8_lossy(key);
+            return Err(Error::new(ErrorKind::PermissionDenied, format!("{text} user={user:?} key={key:?}")));
+        }
+    }
+    commit_with_retry(session, txn).await
+}
+
+/// Returns whether a role of `user` has the right to write `key`.
+async fn may_write(client: &Client, user: &str, key: &[u8]) -> Result<bool> {
+    let key = client.keys().key(key);
+    let permits = |permission: &Permission| {
+        let is_covered = match &permission.range_end[..] {
+            b"" => key == permission.key,
+            b"\0" => key >= permission.key,
+            _ => key >= permission.key && key < permission.range_end,
+        };
+        is_covered && permission.access != Access::Read
+    };
+
+    let auth = client.auth();
+    for role in auth.user_roles(user).await? {
+        if role == "root" || auth.role_permissions(&role).await?.iter().any(permits) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Puts the record of an election, if `leader` still leads.
+async fn put_election(leader: &Waiter, reason: &str) -> Result<TxnResponse> {
+    let key = RecipeKind::Election.key(&leader.name);
+    let put = Put::new(&key, reason).lease(leader.session.lease());
+    commit_leased(&leader.session, key.as_bytes(), &Txn::new().when(leader.fence()).and_then(put)).await
+}
+
 /// Records a job or group, through the outages that its session survives.
 pub(super) async fn record(session: &Session, name: &str, kind: RecipeKind) {
     if let Err(error) = commit_with_retry(session, &create(name, kind)).await {
@@ -120,8 +169,7 @@ pub(super) async fn record_queue(client: &Client, name: &str) {
 ///
 /// An election has no other lasting key, so a lasting record would pile up for names that are used once.
 pub(super) async fn record_leader(leader: &Waiter) -> Result<()> {
-    let put = Put::new(RecipeKind::Election.key(&leader.name), "").lease(leader.session.lease());
-    match commit_with_retry(&leader.session, &Txn::new().when(leader.fence()).and_then(put)).await {
+    match put_election(leader, "").await {
         Ok(response) if !response.succeeded => return Err(leader.missing_key()),
         Ok(_) => {}
         Err(error) => log_failure(&leader.name, &error),
@@ -131,10 +179,8 @@ pub(super) async fn record_leader(leader: &Waiter) -> Result<()> {
 
 /// Leaves the reason of a leader's failure in its record, so that its resignation does not look like an orderly end.
 pub(super) async fn record_failure(leader: &Waiter, reason: &str) {
-    let put = Put::new(RecipeKind::Election.key(&leader.name), reason).lease(leader.session.lease());
-    let txn = Txn::new().when(leader.fence()).and_then(put);
     // Boxed, because each leader would otherwise pay for the size of this future.
-    if let Err(error) = Box::pin(commit_with_retry(&leader.session, &txn)).await {
+    if let Err(error) = Box::pin(put_election(leader, reason)).await {
         tracing::debug!(%error, name = %leader.name, "failure of the leader was not recorded");
     }
 }
@@ -184,7 +230,7 @@ impl LockRecord<'_> {
             self.may_be_own = true;
             let put = Put::new(&self.key, "").lease(session.lease());
             let create = Txn::new().when(Compare::absent(self.key.clone())).and_then(put);
-            revision = commit_with_retry(session, &create).await?.header.revision;
+            revision = commit_leased(session, &self.key, &create).await?.header.revision;
         }
 
         let watch = session.client().watch(Keys::from(self.key.clone())).no_puts();
