@@ -128,6 +128,7 @@ struct Details {
     message: String,
     endpoint: Option<String>,
     maybe_applied: Option<bool>,
+    awaits_rotation: bool,
     source: Option<Arc<dyn std::error::Error + Send + Sync>>,
 }
 
@@ -149,6 +150,7 @@ impl Error {
             message: message.into(),
             endpoint: None,
             maybe_applied: None,
+            awaits_rotation: false,
             source: None,
         }))
     }
@@ -191,6 +193,21 @@ impl Error {
     pub(crate) fn with_maybe_applied(mut self, maybe: bool) -> Self {
         self.0.maybe_applied = Some(maybe);
         self
+    }
+
+    /// Marks a refused login that a change of the password file or of the store can mend (C-17).
+    pub(crate) fn awaiting_rotation(mut self) -> Self {
+        self.0.awaits_rotation = true;
+        self
+    }
+
+    pub(crate) fn awaits_rotation(&self) -> bool {
+        self.0.awaits_rotation
+    }
+
+    /// Returns whether long-lived work repeats the call.
+    pub(crate) fn is_temporary(&self) -> bool {
+        self.is_retryable() || self.awaits_rotation()
     }
 
     pub(crate) fn caused_by(mut self, source: impl std::error::Error + Send + Sync + 'static) -> Self {

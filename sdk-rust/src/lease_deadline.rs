@@ -108,6 +108,8 @@ pub(crate) struct LeaseDeadline {
     /// Notified at each response to a keepalive.
     pub answered: Notify,
     times: Mutex<Times>,
+    /// The reason for which the store has refused the keepalives since the last acknowledged one.
+    refusal: Mutex<Option<String>>,
     lost: watch::Sender<Option<Error>>,
     state: watch::Sender<SessionState>,
 }
@@ -126,6 +128,7 @@ impl LeaseDeadline {
             holdings: Holdings::default(),
             answered: Notify::new(),
             times: Mutex::new(Times { deadline, last_keepalive: sent, down_since: None }),
+            refusal: Mutex::new(None),
             lost: watch::Sender::new(None),
             state: watch::Sender::new(SessionState::Active),
         }
@@ -134,6 +137,7 @@ impl LeaseDeadline {
     /// Records the response to a keepalive sent at `sent`. `seconds` is the new TTL, or 0 if the lease does not exist.
     pub fn acknowledged(&self, sent: BootInstant, seconds: i64, now: BootInstant) {
         self.answered.notify_one();
+        *self.refusal.lock() = None;
         if seconds <= 0 {
             return self.lose(LostReason::LeaseGone);
         }
@@ -150,6 +154,11 @@ impl LeaseDeadline {
         drop(times);
 
         self.tick(now);
+    }
+
+    /// Records why the store has refused the keepalive stream, which explains an expiry.
+    pub fn refused(&self, reason: &str) {
+        *self.refusal.lock() = Some(reason.to_owned());
     }
 
     /// Records that the keepalive stream has ended.
@@ -209,16 +218,16 @@ impl LeaseDeadline {
         }
         outage::record();
 
-        let error = Error::new(
-            ErrorKind::SessionLost,
-            format!("the session is lost: {} lease={:x}", reason.text(), self.lease),
-        );
+        let refusal = self.refusal.lock().clone().filter(|_| reason == LostReason::Expired);
+        let text = refusal.as_deref().unwrap_or(reason.text());
+        let error =
+            Error::new(ErrorKind::SessionLost, format!("the session is lost: {text} lease={:x}", self.lease));
         // Read before the guards are notified, because their holders then drop them.
         let held = self.holdings.describe();
         let is_first_to_end = self.end_with(error);
         if is_first_to_end {
             meters::count_loss(reason.label());
-            self.log_loss(&held, reason.text());
+            self.log_loss(&held, text);
             self.state.send_replace(SessionState::Lost(reason));
         }
     }

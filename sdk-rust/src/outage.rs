@@ -18,7 +18,8 @@ use crate::error::{Error, ErrorKind, Result};
 /// Time after which a request is evidence of an outage, even if it succeeds or is cancelled.
 const SLOW_REQUEST: Duration = Duration::from_millis(500);
 
-/// Returns whether a call failed because the store is unavailable, full or replaced, so that it may succeed later.
+/// Returns whether a call failed because the store is unavailable, full or replaced, or because a password is
+/// being rotated, so that it may succeed later.
 pub(crate) fn is_outage(error: &Error) -> bool {
     match error.kind() {
         ErrorKind::Unavailable
@@ -29,6 +30,7 @@ pub(crate) fn is_outage(error: &Error) -> bool {
         | ErrorKind::ClusterReset => true,
         // gRPC also has this code for a message that is too large, and will stay so.
         ErrorKind::ResourceExhausted => !error.message().starts_with("grpc:"),
+        ErrorKind::AuthFailed => error.awaits_rotation(),
         _ => false,
     }
 }

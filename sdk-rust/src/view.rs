@@ -296,7 +296,7 @@ impl PrefixView {
                     }
                     return Ok(());
                 }
-                Err(error) if error.is_retryable() || error.kind() == ErrorKind::ClusterReset => {
+                Err(error) if error.is_temporary() || error.kind() == ErrorKind::ClusterReset => {
                     self.report_connection(false);
                     // Deliver the report first. The watcher is still missing, so a later call retries.
                     if !self.ready.is_empty() {

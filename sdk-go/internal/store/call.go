@@ -231,7 +231,7 @@ func (a *attempts) rejected(ctx context.Context, failed *failure, used *token) (
 	ctx, cancel := context.WithDeadline(ctx, a.deadline)
 	defer cancel()
 	if err := a.store.renewToken(ctx, used); err != nil {
-		return !IsTransient(err), copyOf(err)
+		return CodeOf(err) == AuthFailed || !IsTransient(err), copyOf(err)
 	}
 	a.renewals++
 

@@ -134,11 +134,14 @@ func ContextError(ctx context.Context) error {
 	return err
 }
 
-// IsOutage reports whether the store is unavailable, full or replaced, so that the call may succeed later (C-14).
+// IsOutage reports whether the store is unavailable, full or replaced, or a password is being rotated,
+// so that the call may succeed later (C-14).
 func IsOutage(err error) bool {
 	switch CodeOf(err) {
 	case Unavailable, DeadlineExceeded, Ambiguous, Cancelled, StaleRead, ClusterReset:
 		return true
+	case AuthFailed:
+		return errors.Is(err, errAwaitsRotation)
 	case ResourceExhausted:
 		// gRPC also has this code for a message that is too large, and will stay so.
 		return !strings.HasPrefix(copyOf(err).Message, "grpc:")
@@ -149,7 +152,7 @@ func IsOutage(err error) bool {
 // IsTransient reports whether a retry makes sense while the session lives.
 func IsTransient(err error) bool {
 	code := CodeOf(err)
-	return (&Error{Code: code}).Retryable() || code == Ambiguous || code == Cancelled
+	return (&Error{Code: code}).Retryable() || code == Ambiguous || code == Cancelled || errors.Is(err, errAwaitsRotation)
 }
 
 // IsExplained reports whether an error needs no log line: it follows from an outage, a lost session or a close.

@@ -142,6 +142,9 @@ func (g *leaseGroup) run(ctx context.Context) {
 			if g.isBound && failed.fault == unanswered {
 				g.hurryUntil = time.Now().Add(hurryFor)
 			}
+			for _, lease := range g.leases {
+				lease.noteRefusal(failed)
+			}
 			g.disconnect()
 		case lease := <-g.renewedElsewhere:
 			// A lease is bound only while its newest keepalive is from this stream.

@@ -16,12 +16,17 @@ import (
 const (
 	// renewalsMax limits the logins of one call. Each change of the users can invalidate the new token too.
 	renewalsMax = 5
-	// refusedPause is the time before a wrong password is sent again. Members block a user after a few failures.
-	refusedPause = 10 * time.Second
+	// These limit the pause before a wrong password is sent again. Members block an address after ten wrong passwords
+	// in a minute, and would then refuse the new one too.
+	refusedPauseMin = 10 * time.Second
+	refusedPauseMax = time.Minute
 )
 
 // errRefusedToken marks a login whose password is an API token or an issuer's token, and is invalid.
 var errRefusedToken = errors.New("token was refused")
+
+// errAwaitsRotation marks a refused login that a change of the password file or of the store can mend (C-17).
+var errAwaitsRotation = errors.New("password file and store disagree")
 
 // token is the result of one login. Its text is empty before the first, and while authentication is off.
 type token struct {
@@ -36,8 +41,23 @@ type login struct {
 	turn            chan struct{}
 	refusal         error
 	refusedPassword string
-	refusedAt       time.Time
-	isWaitLogged    bool
+	retryAt         time.Time
+	// waitingSince is zero unless the client waits for a new password.
+	waitingSince time.Time
+	warnAt       time.Time
+}
+
+// waited returns for how long the client has waited for a new password.
+func (l *login) waited() time.Duration {
+	if l.waitingSince.IsZero() {
+		return 0
+	}
+	return time.Since(l.waitingSince).Truncate(time.Second)
+}
+
+// afterPause returns the end of a pause that grows with the wait.
+func (l *login) afterPause() time.Time {
+	return time.Now().Add(min(max(l.waited(), refusedPauseMin), refusedPauseMax))
 }
 
 // needsLogin reports whether a login may mend a failure. Without a token, the member has judged the client certificate.
@@ -65,22 +85,36 @@ func (s *Store) renewToken(ctx context.Context, rejected *token) error {
 	}
 
 	// A late rotation must not end the watches of a running program. At the first login, it is more likely a mistake.
-	awaitsRotation := needsNewPassword && s.options.PasswordRotates && rejected.text != ""
-	if awaitsRotation && !s.login.isWaitLogged {
-		s.Logger().Warn("cannot log in again, waiting for a new password", "error", err)
+	awaitsRotation := CodeOf(err) == AuthFailed && s.options.PasswordRotates && rejected.text != ""
+	if !awaitsRotation {
+		return err
 	}
-	s.login.isWaitLogged = awaitsRotation
-	if awaitsRotation {
-		return Errorf(Unavailable, "%s", copyOf(err).Message)
+
+	s.logWait(err)
+	refusal := copyOf(err)
+	if needsNewPassword {
+		return Errorf(Unavailable, "%s", refusal.Message)
 	}
-	return err
+	refusal.Cause = errors.Join(refusal.Cause, errAwaitsRotation)
+	return refusal
+}
+
+// logWait logs a failed login, once in each pause.
+func (s *Store) logWait(err error) {
+	if s.login.waitingSince.IsZero() {
+		s.login.waitingSince = time.Now()
+	} else if time.Now().Before(s.login.warnAt) {
+		return
+	}
+	s.login.warnAt = s.login.afterPause()
+	s.Logger().Warn("cannot log in again, waiting for a new password", "error", err, "duration", s.login.waited())
 }
 
 func (s *Store) authenticate(ctx context.Context, password string) error {
 	if !utf8.ValidString(s.options.User) || !utf8.ValidString(password) {
 		return Errorf(AuthFailed, "user and password must be UTF-8")
 	}
-	if password == s.login.refusedPassword && time.Since(s.login.refusedAt) < refusedPause {
+	if password == s.login.refusedPassword && time.Now().Before(s.login.retryAt) {
 		return s.login.refusal
 	}
 
@@ -91,7 +125,7 @@ func (s *Store) authenticate(ctx context.Context, password string) error {
 	if CodeOf(err) == AuthFailed {
 		s.login.refusal = err
 		s.login.refusedPassword = password
-		s.login.refusedAt = time.Now()
+		s.login.retryAt = s.login.afterPause()
 	}
 	if err != nil && !errors.Is(err, rpctypes.ErrAuthNotEnabled) {
 		return err
@@ -102,5 +136,12 @@ func (s *Store) authenticate(ctx context.Context, password string) error {
 		issued.user = users[0]
 	}
 	s.login.token.Store(issued)
+
+	if !s.login.waitingSince.IsZero() {
+		// A warning too, so that no filter shows the start without the end.
+		s.Logger().Warn("logged in again", "duration", s.login.waited())
+	}
+	s.login.waitingSince = time.Time{}
+	s.login.retryAt = time.Time{}
 	return nil
 }

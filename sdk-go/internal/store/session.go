@@ -116,6 +116,8 @@ type Session struct {
 	downSince   time.Time
 	holdings    map[*holding]struct{}
 	removeProbe func()
+	// refusal is the reason for which the store has refused the keepalives since the last acknowledged one.
+	refusal string
 }
 
 func lessMargin(ttl time.Duration) time.Duration { return ttl - max(marginMin, ttl/marginDivisor) }
@@ -282,6 +284,7 @@ func (s *Session) acknowledged(sent instant, ttl time.Duration) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	notify(s.answered)
+	s.refusal = ""
 	if ttl <= 0 {
 		s.lose(LeaseGone)
 		return
@@ -294,6 +297,20 @@ func (s *Session) acknowledged(sent instant, ttl time.Duration) {
 		s.downSince = time.Time{}
 	}
 	s.evaluate()
+}
+
+// noteRefusal records the end of the keepalive stream if that is a matter of credentials or rights. It explains an expiry.
+func (s *Session) noteRefusal(failed *failure) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	switch {
+	case failed.loginErr != nil:
+		s.refusal = "the login has failed: " + copyOf(failed.loginErr).Message
+	case failed.err.Code == AuthFailed:
+		s.refusal = "the login has failed: " + failed.err.Message
+	case failed.err.Code == PermissionDenied:
+		s.refusal = "permission denied, the user must have the right to write each key of its leases"
+	}
 }
 
 // streamDown records that the keepalive stream has ended.
@@ -323,10 +340,15 @@ func (s *Session) lose(reason LostReason) {
 		s.store.revokeLater(s.lease, s.ttl)
 	}
 
+	text := lostTexts[reason]
+	if reason == Expired && s.refusal != "" {
+		text = s.refusal
+	}
+
 	// A slow log handler must not delay the loss of this or another session.
 	held := slices.Collect(maps.Keys(s.holdings))
-	s.store.Go(func(context.Context) { s.logLoss(held, lostTexts[reason]) })
-	s.end(StateLost, Errorf(SessionLost, "the session is lost: %s lease=%x", lostTexts[reason], s.lease))
+	s.store.Go(func(context.Context) { s.logLoss(held, text) })
+	s.end(StateLost, Errorf(SessionLost, "the session is lost: %s lease=%x", text, s.lease))
 }
 
 // logLoss names the recipes of a lost session (C-15).

@@ -31,6 +31,8 @@ type failure struct {
 	fault  fault
 	status codes.Code
 	err    *Error
+	// loginErr is set if the login after the end of a stream has failed.
+	loginErr error
 }
 
 // retryLater marks a rejected token that the next attempt will not have.

@@ -61,8 +61,9 @@ func openStream[Response any](ctx context.Context, s *Store, m *member, kind str
 			failed.retryLater()
 		case s.needsLogin(failed, st.token):
 			// The login outlasts the stream: it is slow when all clients log in at once.
-			if err := s.renewToken(storeCtx, st.token); CodeOf(err) == AuthFailed {
-				failed.err = copyOf(err)
+			failed.loginErr = s.renewToken(storeCtx, st.token)
+			if CodeOf(failed.loginErr) == AuthFailed {
+				failed.err = copyOf(failed.loginErr)
 			} else {
 				failed.retryLater()
 			}

@@ -107,6 +107,35 @@ func TestC7_C12_LoginsAreSharedAndFollowThePasswordFile(t *testing.T) {
 	})
 }
 
+func TestC17_ARefusedPasswordIsAnOutageOnlyAfterALogin(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "password")
+	equal(t, os.WriteFile(path, []byte("first"), 0o600), nil)
+	var options Options
+	options.SetPasswordFile("app", path)
+
+	withCluster(t, 1, options, func(t *testing.T, c *fakeCluster) {
+		c.password.Store(new("other"))
+		equal(t, IsOutage(fails(t, c.put(), AuthFailed)), false)
+		c.password.Store(new("first"))
+		time.Sleep(refusedPauseMin)
+		equal(t, c.put(), nil)
+
+		c.password.Store(new("second"))
+		c.logins.Store(0)
+		for range 180 {
+			equal(t, IsOutage(fails(t, c.put(), AuthFailed)), true)
+			time.Sleep(time.Second)
+		}
+		// After 0, 10, 20, 40, 80 and 140 s.
+		equal(t, c.logins.Load(), 6)
+
+		// The store may also follow the file.
+		c.password.Store(new("first"))
+		time.Sleep(refusedPauseMax)
+		equal(t, c.put(), nil)
+	})
+}
+
 func TestC8_AResponseThatDoesNotMatchItsRequestIsAnError(t *testing.T) {
 	withCluster(t, 1, Options{}, func(t *testing.T, c *fakeCluster) {
 		read := clientv3.OpGet("k")

@@ -26,7 +26,7 @@ use tonic::Status;
 use self::calls::{keep_alive_once, outgoing, revoke};
 use crate::backoff::Backoff;
 use crate::clock::BootInstant;
-use crate::error::ErrorKind;
+use crate::error::{Error, ErrorKind};
 use crate::lease_deadline::{LeaseDeadline, LostReason, SessionState};
 use crate::transport::status::{self, Fault};
 use crate::transport::{Connections, Consistency, Freshness, UsedToken};
@@ -165,7 +165,7 @@ enum ConnectionEvent {
     Response(pb::LeaseKeepAliveResponse),
     Down {
         status: Option<Status>,
-        is_login_refused: bool,
+        login_error: Option<Error>,
     },
     /// Another member has renewed this lease.
     RenewedElsewhere(i64),
@@ -478,13 +478,13 @@ impl Stream {
             };
 
             let status = responses.await.err();
-            let is_login_refused = match &status {
+            let login_error = match &status {
                 Some(status) if connections.needs_login(status, &token) => {
                     log_in_again(connections, token).await
                 }
-                _ => false,
+                _ => None,
             };
-            report(ConnectionEvent::Down { status, is_login_refused });
+            report(ConnectionEvent::Down { status, login_error });
         });
 
         let reader = reader.abort_handle();
@@ -541,9 +541,16 @@ impl Stream {
                     entry.due = entry.due.min(BootInstant::now() + HURRY_INTERVAL);
                 }
             }
-            ConnectionEvent::Down { status, is_login_refused } => {
+            ConnectionEvent::Down { status, login_error } => {
+                if let Some(reason) = refusal_of(status.as_ref(), login_error.as_ref()) {
+                    self.entries.values().for_each(|entry| entry.deadline.refused(&reason));
+                }
                 self.on_down(index, status);
-                if is_login_refused {
+
+                // A rotation paces its own logins, and its new password must be read before the leases expire.
+                let is_final =
+                    |error: Error| error.kind() == ErrorKind::AuthFailed && !error.awaits_rotation();
+                if self.connections.options.credentials.is_some() && login_error.is_some_and(is_final) {
                     self.connect_at = BootInstant::now() + REFUSED_PAUSE;
                 }
             }
@@ -597,14 +604,22 @@ impl Stream {
     }
 }
 
-/// Renews the token of a keepalive stream. Returns whether the store has refused the password.
-async fn log_in_again(connections: Arc<Connections>, token: UsedToken) -> bool {
-    let has_password = connections.options.credentials.is_some();
+/// Returns the reason for the end of a keepalive stream, if that is a matter of credentials or rights.
+fn refusal_of(status: Option<&Status>, login_error: Option<&Error>) -> Option<String> {
+    if let Some(error) = login_error {
+        return Some(format!("the login has failed: {}", error.message()));
+    }
+    let text = "permission denied, the user must have the right to write each key of its leases";
+    (status::fault(status?) == Fault::Denied).then(|| text.to_owned())
+}
+
+/// Renews the token of a keepalive stream. Returns the error if that fails.
+async fn log_in_again(connections: Arc<Connections>, token: UsedToken) -> Option<Error> {
     // Log in on a separate task, because the calling task is aborted if the connection looks dead. A slow login can
     // trigger that abort: when authentication is switched on, all clients log in at once.
     let login = tokio::spawn(async move { connections.renew_token(&token).await }).await;
     tracing::debug!(?login, "token of a keepalive stream was rejected");
-    has_password && matches!(login, Ok(Err(error)) if error.kind() == ErrorKind::AuthFailed)
+    login.ok()?.err()
 }
 
 /// Returns a third of the TTL, varied by up to 10 % so that many leases are not renewed at the same time.

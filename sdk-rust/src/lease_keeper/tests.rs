@@ -67,7 +67,7 @@ async fn s_13_a_connection_that_breaks_before_its_first_response_causes_frequent
     let mut stream = silent_stream(&keeper, now);
 
     let status = Status::from_error(Box::new(std::io::Error::from(std::io::ErrorKind::BrokenPipe)));
-    stream.handle_event(ConnectionEvent::Down { status: Some(status), is_login_refused: false });
+    stream.handle_event(ConnectionEvent::Down { status: Some(status), login_error: None });
     assert!(stream.hurry_until >= now + HURRY_FOR);
 }
 
@@ -99,7 +99,7 @@ async fn s_13_rejections_during_an_election_do_not_slow_down_the_frequent_renewa
 
         for _ in 0..50 {
             let status = Status::unavailable("etcdserver: no leader");
-            stream.handle_event(ConnectionEvent::Down { status: Some(status), is_login_refused: false });
+            stream.handle_event(ConnectionEvent::Down { status: Some(status), login_error: None });
             let pause = stream.connect_at.since(BootInstant::now());
             assert!(pause * member_count <= HURRY_INTERVAL, "members={member_count} pause={pause:?}");
         }

@@ -148,7 +148,7 @@ impl Mirror {
                 Ok(_) => return Ok(()),
                 // Retry only if the transaction was certainly not applied. Otherwise it may still be in flight, and
                 // could take effect after later changes.
-                Err(error) if error.is_retryable() && !error.maybe_applied() => {}
+                Err(error) if error.is_temporary() && !error.maybe_applied() => {}
                 Err(error) => return Err(error),
             }
         }

@@ -11,7 +11,7 @@ use crate::session::{LostReason, Session};
 
 /// Returns whether the error is temporary, so that a retry makes sense while the session lives.
 pub(super) fn is_transient(error: &Error) -> bool {
-    error.is_retryable() || error.kind() == ErrorKind::Ambiguous || error.kind() == ErrorKind::Cancelled
+    error.is_temporary() || error.kind() == ErrorKind::Ambiguous || error.kind() == ErrorKind::Cancelled
 }
 
 /// Repeats a read until the store is available.

@@ -28,6 +28,11 @@ enum Attempt {
     LoggedIn,
     /// The password is missing, or is a token that the member has refused.
     NeedsNewPassword(Error),
+    /// The member has refused this password, and counts that against the client's address.
+    WrongPassword {
+        password: String,
+        error: Error,
+    },
 }
 
 impl Connections {
@@ -78,7 +83,7 @@ impl Connections {
             return Err(Error::new(ErrorKind::AuthFailed, "authentication required, set user and password"));
         };
 
-        let _renewing = self.token.renewing.lock().await;
+        let mut rotation = self.token.renewing.lock().await;
         if !self.token.is_still(refused) {
             return Ok(());
         }
@@ -98,6 +103,10 @@ impl Connections {
                 }
                 text => {
                     let message = pb::AuthenticateRequest { name: name.clone(), password: text? };
+                    if let Some(error) = rotation.recent_refusal(&message.password) {
+                        return Err(error);
+                    }
+
                     // A slow source of the password must not use up the time of the members.
                     let until = match password {
                         Password::Source(_) => Instant::now() + self.options.request_timeout,
@@ -106,14 +115,21 @@ impl Connections {
                     self.request_token(message, until).await?
                 }
             };
-            let Attempt::NeedsNewPassword(error) = attempt else { return Ok(()) };
-            if !awaits_rotation {
-                return Err(error);
-            }
+            let error = match attempt {
+                Attempt::LoggedIn => {
+                    rotation.end();
+                    return Ok(());
+                }
+                Attempt::WrongPassword { password, error } if awaits_rotation => {
+                    return Err(rotation.refused(password, error));
+                }
+                Attempt::NeedsNewPassword(error) if awaits_rotation => error,
+                Attempt::WrongPassword { error, .. } | Attempt::NeedsNewPassword(error) => return Err(error),
+            };
 
             if !has_warned {
                 has_warned = true;
-                tracing::warn!(%error, "cannot log in again, waiting for a new password");
+                rotation.warn(&error);
             }
 
             // Give up early enough that the caller receives this reason, and not its own timeout.
@@ -163,7 +179,8 @@ impl Connections {
                     let error = self.explain(status, &link);
                     match fault {
                         Fault::Refused | Fault::Denied => {
-                            return Err(error.with_kind(ErrorKind::AuthFailed));
+                            let error = error.with_kind(ErrorKind::AuthFailed);
+                            return Ok(Attempt::WrongPassword { password: message.password, error });
                         }
                         Fault::NotSent | Fault::Broken => self.failed(index),
                         // The member responded, so it is healthy, even if it is too busy with other logins to serve
@@ -195,7 +212,7 @@ impl Connections {
 }
 
 /// Returns whether a member has refused an issuer's token or an API token. A wrong password has another code, and is
-/// not repeated, because that would block the user.
+/// not repeated at once, because that would block the user.
 fn is_refused_token(status: &Status) -> bool {
     status.code() == Code::Unauthenticated && status::fault(status) == Fault::Refused
 }

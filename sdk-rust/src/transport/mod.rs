@@ -20,6 +20,7 @@ mod probe;
 pub(crate) mod read_limit;
 mod revision_tracker;
 mod roster;
+mod rotation;
 mod sockets;
 pub(crate) mod status;
 mod sync;

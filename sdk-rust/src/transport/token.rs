@@ -5,6 +5,8 @@ use std::sync::Arc;
 use arc_swap::ArcSwapOption;
 use tonic::metadata::{Ascii, MetadataValue};
 
+use super::rotation::Rotation;
+
 /// The token, and a lock that permits one renewal at a time.
 #[derive(Default)]
 pub(crate) struct TokenStore {
@@ -12,7 +14,7 @@ pub(crate) struct TokenStore {
     /// The user that a member has named for the latest login.
     pub user: ArcSwapOption<String>,
     /// Held while a new token is requested.
-    pub renewing: tokio::sync::Mutex<()>,
+    pub renewing: tokio::sync::Mutex<Rotation>,
 }
 
 /// The token that a call was sent with.

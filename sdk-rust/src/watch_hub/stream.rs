@@ -346,12 +346,14 @@ impl Stream {
         "stream failed"
     }
 
-    /// Replaces the `refused` token. A rejected login ends all watches; after any other error, the next stream tries
-    /// again.
+    /// Replaces the `refused` token. A login that is rejected for good ends all watches; after any other error, the
+    /// next stream tries again.
     async fn renew(&mut self, refused: &UsedToken) {
         match self.connections.renew_token(refused).await {
             Ok(()) => {}
-            Err(error) if error.kind() == ErrorKind::AuthFailed => self.end_all(&error),
+            Err(error) if error.kind() == ErrorKind::AuthFailed && !error.awaits_rotation() => {
+                self.end_all(&error)
+            }
             // The limit of renewals is for new tokens that fail too. An outage of any length must not use it up.
             Err(_) => self.watches.values_mut().for_each(|watch| watch.renewals = 0),
         }

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use crate::support::{self, eventually, soon};
-use folkmoot_client::{Error, Keys};
+use folkmoot_client::{Access, Client, Error, ErrorKind, Keys};
 use futures_util::StreamExt as _;
 
 const CALLERS: usize = 8;
@@ -56,6 +56,58 @@ on_each! {
         let before = deadline();
         eventually("keepalives", async || (deadline() > before + ttl / 2).then_some(())).await;
         assert!(guard.unlock().await.unwrap());
+    }
+
+    async fn c_17_long_lived_work_outlasts_a_late_password_file(server) {
+        let root = server.root().await;
+        support::create_root(&root).await;
+        root.auth().user_add("app", Some("old")).await.unwrap();
+        root.auth().user_grant_role("app", "root").await.unwrap();
+        root.auth().enable().await.unwrap();
+
+        let file = server.folder.path().join("password");
+        let builder = || Client::builder().endpoints([server.endpoint()]).request_timeout(support::HANG_TIMEOUT);
+        let connect = || builder().auth_file("app", &file).connect();
+        std::fs::write(&file, "old").unwrap();
+        let client = connect().await.unwrap();
+        let mut watcher = client.watch("k").open().await.unwrap();
+
+        root.auth().user_change_password("app", "new").await.unwrap();
+        assert_eq!(connect().await.unwrap_err().kind(), ErrorKind::AuthFailed);
+        let rotate = async {
+            // A member would block the new password if each of these calls sent the old one.
+            for _ in 0..30 {
+                assert_eq!(client.get("k").await.unwrap_err().kind(), ErrorKind::AuthFailed);
+            }
+            std::fs::write(&file, "new").unwrap();
+        };
+        let lead = client.lead("e", |_| async { client.put("k", "").await });
+        let (led, ()) = tokio::join!(soon("the leadership", lead), rotate);
+        led.unwrap();
+        soon("the put", watcher.next()).await.unwrap().unwrap();
+    }
+
+    async fn m_15_no_record_costs_the_lease_when_authentication_is_enabled(server) {
+        let root = server.root().await;
+        support::create_root(&root).await;
+        let auth = root.auth();
+        auth.user_add("app", Some("secret")).await.unwrap();
+        auth.role_add("app").await.unwrap();
+        auth.user_grant_role("app", "app").await.unwrap();
+        auth.role_grant("app", Keys::prefix("e/"), Access::ReadWrite).await.unwrap();
+        auth.role_grant("app", Keys::prefix(".folkmoot/"), Access::Read).await.unwrap();
+        auth.role_grant("app", Keys::prefix(".folkmoot/recipes/e/listed/"), Access::Write).await.unwrap();
+
+        let builder = Client::builder().endpoints([server.endpoint()]).request_timeout(support::HANG_TIMEOUT);
+        let client = builder.auth("app", "secret").connect().await.unwrap();
+        let session = client.session().open().await.unwrap();
+        let _listed = session.election("e/listed").campaign("v").await.unwrap();
+        let _unlisted = session.election("e/unlisted").campaign("v").await.unwrap();
+
+        auth.enable().await.unwrap();
+        client.lease_keep_alive_once(session.lease()).await.unwrap();
+        let names: Vec<_> = root.recipes("").await.unwrap().into_iter().map(|(name, _)| name).collect();
+        assert_eq!(names, ["e/listed"]);
     }
 
     async fn c_7_each_kind_of_call_logs_in_again(server) {

@@ -263,7 +263,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigTask<T> {
     async fn substitute(&self, error: &Error, received: Option<&Received>) -> Option<Candidate<T>> {
         let has_no_valid_config =
             matches!(error.kind(), ErrorKind::ClusterReset | ErrorKind::InvalidConfig | ErrorKind::Rejected);
-        if !has_no_valid_config && !error.kind().is_retryable() {
+        if !has_no_valid_config && !error.is_temporary() {
             return None;
         }
         if let Some(cached) = self.load_cached().await {
@@ -360,7 +360,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigTask<T> {
             let mut backoff = Backoff::default();
             loop {
                 match self.find_running(newest, search).await {
-                    Err(error) if error.is_retryable() => backoff.wait().await,
+                    Err(error) if error.is_temporary() => backoff.wait().await,
                     result => return result,
                 }
             }

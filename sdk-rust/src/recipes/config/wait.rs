@@ -377,7 +377,7 @@ impl<'a> Evidence<'a> {
 
         let mut backoff = Backoff::default();
         while let Err(error) = self.add(&puts).await {
-            if !error.is_retryable() {
+            if !error.is_temporary() {
                 return Err(error);
             }
             backoff.wait().await;

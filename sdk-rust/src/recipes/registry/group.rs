@@ -348,13 +348,11 @@ fn operator_health(record: &[u8]) -> Option<Health> {
 
 /// Returns whether a retry would fail too, however long the group waits for the store.
 fn is_permanent(error: &Error) -> bool {
-    matches!(
-        error.kind(),
-        ErrorKind::AuthFailed
-            | ErrorKind::PermissionDenied
-            | ErrorKind::InvalidArgument
-            | ErrorKind::TooManyOps
-    )
+    match error.kind() {
+        ErrorKind::AuthFailed => !error.awaits_rotation(),
+        ErrorKind::PermissionDenied | ErrorKind::InvalidArgument | ErrorKind::TooManyOps => true,
+        _ => false,
+    }
 }
 
 struct GroupTask {

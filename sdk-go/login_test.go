@@ -1,0 +1,92 @@
+package folkmoot
+
+import (
+	"context"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+)
+
+// loginTest has a client of the user "app", which may use the prefix "e/". Authentication is still off.
+type loginTest struct {
+	*recipeTest
+	root *clientv3.Client
+	file string
+}
+
+func newLoginTest(t *testing.T) *loginTest {
+	t.Parallel()
+	l := &loginTest{recipeTest: newRecipeTest(t), file: filepath.Join(t.TempDir(), "password")}
+	var err error
+	l.root, err = clientv3.New(clientv3.Config{Endpoints: []string{l.member.Endpoint()}, Username: "root", Password: "old"})
+	l.expect(err, nil)
+	t.Cleanup(func() { _ = l.root.Close() })
+
+	for _, name := range []string{"root", "app"} {
+		l.succeeds(l.root.UserAdd(l.ctx, name, "old"))
+		l.succeeds(l.root.RoleAdd(l.ctx, name))
+		l.succeeds(l.root.UserGrantRole(l.ctx, name, name))
+	}
+	l.grant("e/", clientv3.PermissionType(clientv3.PermReadWrite))
+
+	l.expect(os.WriteFile(l.file, []byte("old"), 0o600), nil)
+	l.Client, err = Connect(l.ctx, WithEndpoints(l.member.Endpoint()), WithPasswordFile("app", l.file),
+		WithRequestTimeout(recipePatience), WithLogger(slog.New(slog.DiscardHandler)))
+	l.expect(err, nil)
+	t.Cleanup(func() { _ = l.Close() })
+	return l
+}
+
+func (l *loginTest) succeeds(_ any, err error) {
+	l.Helper()
+	l.expect(err, nil)
+}
+
+func (l *loginTest) grant(prefix string, access clientv3.PermissionType) {
+	l.succeeds(l.root.RoleGrantPermission(l.ctx, "app", prefix, clientv3.GetPrefixRangeEnd(prefix), access))
+}
+
+func TestC17_RecipesOutlastALatePasswordFile(t *testing.T) {
+	l := newLoginTest(t)
+	l.succeeds(l.root.AuthEnable(l.ctx))
+	observer, err := l.Observe(l.ctx, "e/lead")
+	l.expect(err, nil)
+	defer observer.Close()
+	l.succeeds(observer.Next(l.ctx))
+	session, err := l.NewSession(l.ctx, WithTTL(5*time.Second))
+	l.expect(err, nil)
+
+	l.succeeds(l.root.UserChangePassword(l.ctx, "app", "new"))
+	l.start(func(ctx context.Context) error {
+		return l.Lead(ctx, "e/lead", func(ctx context.Context, _ *Leadership) error {
+			<-ctx.Done()
+			return nil
+		})
+	})
+	l.until("the loss of the session", func() bool { return session.Check() != nil })
+	if !strings.Contains(session.Check().Error(), "invalid user ID or password") {
+		t.Fatalf("the loss does not name its cause: %v", session.Check())
+	}
+
+	l.expect(os.WriteFile(l.file, []byte("new"), 0o600), nil)
+	l.succeeds(observer.Next(l.ctx))
+}
+
+func TestM15_NoRecordCostsTheLeaseWhenAuthenticationIsEnabled(t *testing.T) {
+	l := newLoginTest(t)
+	l.grant(catalogPrefix, clientv3.PermissionType(clientv3.PermRead))
+	l.grant(catalogPrefix+"e/listed/", clientv3.PermissionType(clientv3.PermWrite))
+	session := l.session()
+	l.succeeds(session.Election("e/listed").Campaign(l.ctx, "v"))
+	l.succeeds(session.Election("e/unlisted").Campaign(l.ctx, "v"))
+
+	l.succeeds(l.root.AuthEnable(l.ctx))
+	// A put on a lease needs the same rights as its keepalive.
+	l.apply(clientv3.OpPut("e/key", "", clientv3.WithLease(session.Lease())))
+	l.awaitKeys(catalogPrefix+"e/listed/", 1)
+}
