@@ -281,12 +281,22 @@ impl LocalServices {
                     _ => "ttl check reported a failure",
                 },
             };
-            self.set_status(&mut table, check, report)
+            // The status holds in any case. A failed write is logged and repeated.
+            let change =
+                self.set_status(&mut table, check, report).map(|write| write.map(drop).boxed().shared());
+
+            match table.check(check) {
+                Ok((_, _, run)) => {
+                    run.published = change.or(run.published.take());
+                    run.published.clone()
+                }
+                // The failure has deregistered the instance.
+                Err(_) => change,
+            }
         };
 
         if let Some(published) = published {
-            // The status holds in any case. A failed write is logged and repeated.
-            let _ = published.await;
+            published.await;
         }
         Ok(())
     }

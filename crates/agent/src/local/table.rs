@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use folkmoot_client::recipes::registry::{CheckStatus, Health, Instance};
 use folkmoot_shares::Shares;
+use futures_util::future::{BoxFuture, Shared};
 use http::StatusCode;
 use percent_encoding::percent_decode_str;
 use tokio::sync::broadcast;
@@ -205,6 +206,8 @@ pub struct Run {
     pub failing_since: Option<Instant>,
     /// The earliest time for a write that changes only the reason.
     pub reason_due: Instant,
+    /// Ends when the last change by a heartbeat is published. A repeated heartbeat waits for it too.
+    pub published: Option<Shared<BoxFuture<'static, ()>>>,
 }
 
 impl Drop for Run {
@@ -417,6 +420,7 @@ impl Table {
                     note: notes.remove(&check.id).unwrap_or_default(),
                     failing_since: None,
                     reason_due: Instant::now(),
+                    published: None,
                 };
                 self.runs.insert(check.id.clone(), run);
             }
