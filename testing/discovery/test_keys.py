@@ -102,7 +102,7 @@ def test_a_transaction_on_a_busy_key_succeeds_and_returns_the_keys_that_its_comm
 
     relay.on_request = disturb
     verbs = ["set", "lock", "get", "get-or-empty", "get-tree", "check-session"]
-    for case, (first, second) in enumerate(itertools.product(verbs, [*verbs, "unlock", "delete"])):
+    for case, (first, second) in enumerate(itertools.product(verbs, [*verbs, "unlock", "delete", "delete-tree"])):
         assert put(stage, f"busy?acquire={holder}").body is True
         busy = [{"Verb": verb, "Key": "busy", "Session": holder, "Value": b64("own")} for verb in [first, second]]
         others = [{"Verb": "set", "Key": f"other/{case}/{at}"} for at in range(generator.choice([1, 1, 62]))]
@@ -116,11 +116,12 @@ def test_a_transaction_on_a_busy_key_succeeds_and_returns_the_keys_that_its_comm
         assert rows[0]["Value"] == (found["value"] if first.startswith("get") else None)
 
         value = b64("own") if {first, second} & {"set", "lock", "unlock"} else found["value"]
-        assert stored_at(revision).get("value") == (None if second == "delete" else value)
+        assert stored_at(revision).get("value") == (None if second.startswith("delete") else value)
 
 
 @pytest.mark.parametrize("stage", STORES, indirect=True)
-def test_the_end_of_a_session_deletes_no_later_value_and_always_starts_the_delay(stage):
+@pytest.mark.parametrize("expiring", ["sessions/{}", "nodes/n1"])
+def test_the_end_of_a_session_deletes_no_later_value_and_always_starts_the_delay(stage, expiring):
     stage.start_agent(*WRITES)
     holders = {behavior: session(stage, Behavior=behavior, LockDelay="60s") for behavior in ["release", "delete"]}
     moments = ["compacted", "before", "after"]
@@ -141,10 +142,11 @@ def test_the_end_of_a_session_deletes_no_later_value_and_always_starts_the_delay
     stage.store.call("kv/compaction", revision=stage.store.call("kv/range", key=b64("x"))["header"]["revision"])
     change_keys("before")
     for holder in holders.values():
-        stage.store.call("kv/deleterange", key=b64(f"consul/.folkmoot/live/sessions/{holder}"))
+        stage.store.call("kv/deleterange", key=b64("consul/.folkmoot/live/" + expiring.format(holder)))
     change_keys("after")
 
     stage.start_agent(*WRITES)
+    until(lambda: stage.api("/v1/session/list").body == [])
     successor = session(stage)
     for key, (behavior, moment, change) in keys.items():
         ends_with_session = behavior == "delete" and change == "put" and moment != "after"
@@ -152,6 +154,25 @@ def test_the_end_of_a_session_deletes_no_later_value_and_always_starts_the_delay
         rows = stage.api(f"/v1/kv/{key}").body or []
         assert [(row["Value"], row.get("Session")) for row in rows] == expected, key
         assert put(stage, f"{key}?acquire={successor}").body is False, key
+
+
+def test_a_repeated_heartbeat_waits_for_the_write_of_the_first(stage):
+    relay = Relay(stage)
+    stage.start_agent()
+    stage.register(Name="db", Check={"CheckID": "db", "TTL": "1h", "Status": "passing"})
+    is_writing = threading.Event()
+
+    def forward_slowly(data):
+        if b"services/default/db/" in data:
+            is_writing.set()
+            time.sleep(0.3)
+
+    relay.on_request = forward_slowly
+    with ThreadPoolExecutor() as pool:
+        pool.submit(stage.api, "/v1/agent/check/fail/db", "")
+        until(is_writing.is_set)
+        assert stage.api("/v1/agent/check/fail/db", "").status == 200
+        assert stage.api("/v1/health/service/db?passing").body == []
 
 
 @pytest.mark.soak

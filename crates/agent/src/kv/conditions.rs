@@ -36,8 +36,8 @@ pub fn conditions(
     let mut conditions = same_sessions(snapshot, operations);
     conditions.extend(no_new_delay(snapshot, operations));
 
-    let of_keys = || operations.iter().filter(|operation| !operation.verb.is_of_tree());
-    let names: BTreeSet<_> = of_keys().map(|operation| operation.key.as_str()).collect();
+    let of_keys = operations.iter().filter(|operation| !operation.verb.is_of_tree());
+    let names: BTreeSet<_> = of_keys.map(|operation| operation.key.as_str()).collect();
     let mut spare = CONDITIONS_MAX.saturating_sub(conditions.len() + names.len());
 
     // Each key has room for one condition. The spare ones go to the keys that have changed last.
@@ -45,9 +45,7 @@ pub fn conditions(
     names.sort_by_key(|name| Reverse(snapshot.modified_at(Folder::Values, name)));
     for name in names {
         if guard == Guard::Effect {
-            let uses = of_keys().filter(|operation| operation.key == name);
-            let verbs: Vec<_> = uses.map(|operation| operation.verb).collect();
-            let narrow = same_effect(snapshot, name, &verbs, effect);
+            let narrow = same_effect(snapshot, name, operations, effect);
             if let Some(left) = (spare + 1).checked_sub(narrow.len()) {
                 spare = left;
                 conditions.extend(narrow);
@@ -76,16 +74,24 @@ fn no_new_delay(snapshot: &Snapshot, operations: &[Operation]) -> Option<Compare
     Some(Compare::mod_revision(range, Is::Less, snapshot.revision + 1))
 }
 
-/// Returns the conditions under which the verbs on one key succeed, and have the same effect.
-fn same_effect(snapshot: &Snapshot, name: &str, verbs: &[Verb], effect: &Effect) -> Vec<Compare> {
+/// Returns the conditions under which the operations on one key succeed, and have the same effect.
+fn same_effect(snapshot: &Snapshot, name: &str, operations: &[Operation], effect: &Effect) -> Vec<Compare> {
+    // After the deletion of its tree, no operation sees the stored key.
+    let deletes_tree =
+        |operation: &Operation| operation.verb == Verb::DeleteTree && name.starts_with(&operation.key);
+    let earlier = operations.iter().take_while(|operation| !deletes_tree(operation));
+    let verbs: Vec<_> =
+        earlier.filter(|operation| operation.key == name).map(|operation| operation.verb).collect();
+
     let uses = |wanted: &[Verb]| verbs.iter().any(|verb| wanted.contains(verb));
     if uses(&[Verb::Cas, Verb::DeleteCas, Verb::CheckIndex]) {
         return vec![snapshot.unchanged(Folder::Values, name)];
     }
 
     // A write that would change nothing is left out, so it depends on all that it would have written.
-    let writes = verbs.iter().any(|verb| verb.is_write());
-    let is_left_out = writes && !effect.keys.contains_key(name);
+    let is_written = effect.keys.contains_key(name);
+    let writes = is_written || verbs.iter().any(|verb| verb.is_write());
+    let is_left_out = writes && !is_written && !effect.is_in_deleted_tree(name);
     let needs_holder = writes || uses(&[Verb::CheckSession]);
     let needs_meta = is_left_out || uses(&[Verb::Lock, Verb::Unlock]);
     let needs_existence = is_left_out || uses(&[Verb::Get, Verb::CheckSession, Verb::CheckNotExists]);

@@ -65,6 +65,11 @@ pub fn is_reserved(key: &[u8]) -> bool {
     key.starts_with(RESERVED.as_bytes())
 }
 
+/// Returns whether the record of a node, or its absence, shows that the node has been away since a revision.
+pub fn has_left_since(node: Option<&KeyValue>, revision: i64) -> bool {
+    node.is_none_or(|record| record.create_revision > revision)
+}
+
 /// Returns the estimated memory of a record.
 pub fn record_bytes(record: &KeyValue) -> usize {
     RECORD_BYTES + record.key.len() + record.value.len()

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use folkmoot_client::KeyValue;
 use http::StatusCode;
 
-use super::layout::{Folder, Lock, Session, decode, record_bytes};
+use super::layout::{Folder, Lock, Session, decode, has_left_since, record_bytes};
 use crate::metrics::{LOCKS, REFUSED_SESSIONS, SESSIONS};
 use crate::{Error, Result};
 
@@ -114,7 +114,7 @@ impl Live {
     /// Returns whether a session depends on its node, and the record of that has expired since the session began.
     pub fn has_lost_node(&self, live: &LiveSession) -> bool {
         let record = self.nodes.get(&live.session.node);
-        live.session.needs_node() && record.is_none_or(|record| record.create_revision > live.revision)
+        live.session.needs_node() && has_left_since(record, live.revision)
     }
 
     /// Marks the sessions of a node that have a failed check.

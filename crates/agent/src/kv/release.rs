@@ -8,7 +8,7 @@ use std::time::Duration;
 use folkmoot_client::{Compare, Delete, ErrorKind, Get, Is, Put, Txn};
 use futures_util::{StreamExt as _, stream};
 
-use super::layout::{Behavior, Folder, Lock, is_reserved};
+use super::layout::{Behavior, Folder, Lock, Session, decode, has_left_since, is_reserved};
 use super::snapshot::{Selection, Snapshot};
 use super::{Caller, Store};
 use crate::Result;
@@ -71,7 +71,7 @@ impl Store {
         // An agent writes the lock with each value, so a newer value comes from another client of the store.
         let written_at = snapshot.modified_at(Folder::Values, name);
         let belongs_to_session = written_at <= snapshot.modified_at(Folder::Locks, name)
-            || self.was_alive(caller, &lock.session, written_at, snapshot.revision).await?;
+            || self.was_alive(caller, &lock, written_at, snapshot.revision).await?;
         let transaction = if belongs_to_session {
             Txn::new().when(snapshot.unchanged(Folder::Values, name)).and_then(Delete::new(name))
         } else {
@@ -80,19 +80,13 @@ impl Store {
         Ok(transaction.and_then(Delete::new(Folder::Meta.key(name))))
     }
 
-    /// Returns whether the history shows a session at `revision` or later. At `ended_by`, it is known to be gone.
-    async fn was_alive(&self, caller: &Caller, id: &str, revision: i64, ended_by: i64) -> Result<bool> {
+    /// Returns whether the history shows the holder alive at `revision` or later. At `ended_by`, it is gone.
+    async fn was_alive(&self, caller: &Caller, lock: &Lock, revision: i64, ended_by: i64) -> Result<bool> {
         // If the revision is compacted, a bisection finds the oldest one that is not.
         let mut unknown = revision..ended_by;
         let mut probe = revision;
         while !unknown.is_empty() {
-            let exists = move || async move {
-                match self.client.get(Get::new(Folder::Sessions.key(id)).at_revision(probe)).await {
-                    Err(error) if matches!(error.kind(), ErrorKind::Compacted { .. }) => Ok(None),
-                    response => response.map(|response| Some(!response.kvs.is_empty())),
-                }
-            };
-            match caller.retry(exists).await? {
+            match caller.retry(|| self.is_alive_at(lock, probe)).await? {
                 Some(true) => return Ok(true),
                 Some(false) => unknown.end = probe,
                 None => unknown.start = probe + 1,
@@ -100,5 +94,21 @@ impl Store {
             probe = unknown.start.midpoint(unknown.end);
         }
         Ok(false)
+    }
+
+    /// Returns `None` if the revision is compacted.
+    async fn is_alive_at(&self, lock: &Lock, revision: i64) -> folkmoot_client::Result<Option<bool>> {
+        let keys = [Folder::Sessions.key(&lock.session), Folder::Nodes.key(&lock.node)];
+        let gets = keys.into_iter().map(|key| Get::new(key).at_revision(revision));
+        let response = match self.client.commit(gets.fold(Txn::new(), Txn::and_then)).await {
+            Err(error) if matches!(error.kind(), ErrorKind::Compacted { .. }) => return Ok(None),
+            response => response?,
+        };
+        let [Some(record), node] = [0, 1].map(|at| response.get(at)?.first()) else { return Ok(Some(false)) };
+
+        // The record of a session outlasts that of its node until an agent deletes it.
+        let is_alive =
+            |session: Session| !session.needs_node() || !has_left_since(node, record.create_revision);
+        Ok(Some(decode(record).is_some_and(is_alive)))
     }
 }

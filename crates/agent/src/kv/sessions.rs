@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use folkmoot_client::{Compare, Delete, ErrorKind, KeyValue, Put, Txn};
 
-use super::layout::{Folder, Session, encode};
+use super::layout::{Folder, Session, encode, has_left_since};
 use super::{Caller, Store};
 use crate::{Error, Result};
 
@@ -135,6 +135,6 @@ impl Store {
     /// Returns whether the store confirms that a node has been away since a revision.
     pub(super) async fn has_left(&self, caller: &Caller, node: &str, revision: i64) -> Result<bool> {
         let record = self.get(caller, Folder::Nodes, node).await?;
-        Ok(record.is_none_or(|record| record.create_revision > revision))
+        Ok(has_left_since(record.as_ref(), revision))
     }
 }
