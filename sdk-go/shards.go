@@ -241,7 +241,7 @@ func (o *shardOwner) runAlone(ctx context.Context, partition *Partition) error {
 	if err := cmp.Or(ctx.Err(), partition.Check()); err != nil {
 		return err
 	}
-	return o.work(ctx, partition)
+	return store.WithoutGoexit(func() error { return o.work(ctx, partition) })
 }
 
 // assign returns the member that should own each partition. members are leases, the oldest first. All SDKs must agree

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"os"
+	"runtime"
 	"slices"
 	"sync/atomic"
 	"testing"
@@ -91,4 +92,18 @@ func TestG4_OneMemberOwnsTheLargestGroup(t *testing.T) {
 		t.Error("work has outlived the call")
 	}
 	r.awaitKeys("g/", 0)
+}
+
+func TestWorkThatEndsByGoexitStartsAgain(t *testing.T) {
+	t.Parallel()
+	r := newRecipeTest(t)
+	var starts atomic.Int32
+	r.start(func(ctx context.Context) error {
+		return r.Shards(ctx, "r", 1, func(context.Context, *Partition) error {
+			starts.Add(1)
+			runtime.Goexit()
+			return nil
+		})
+	})
+	r.until("a second start", func() bool { return starts.Load() > 1 })
 }
