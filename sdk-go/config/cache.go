@@ -4,6 +4,7 @@ import (
 	"encoding/base64"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
 	"runtime"
@@ -23,6 +24,8 @@ const (
 	// folderMode lets programs of several users share a cache. Only its owner can read a file.
 	folderMode = 0o777
 )
+
+var errDamagedCache = errors.New("file is truncated, damaged or in another format")
 
 // diskCache stores the last accepted configuration, in the format of the other SDKs (CF-6). Its directory has one
 // folder for each cluster.
@@ -145,14 +148,7 @@ type foundFile struct {
 
 // read returns the newest valid file, or nil. Of several, only those count that list one of the client's endpoints.
 func (c *diskCache) read() *cached {
-	folders, _ := os.ReadDir(c.dir) // The next write reports an unusable directory.
-	var files []*foundFile
-	for _, folder := range folders {
-		if file := c.load(filepath.Join(c.dir, folder.Name(), c.fileName())); file != nil {
-			files = append(files, file)
-		}
-	}
-
+	files, _ := c.loadAll()
 	if len(files) > 1 {
 		files = slices.DeleteFunc(files, func(file *foundFile) bool { return !file.listsOwnEndpoint })
 	}
@@ -162,20 +158,38 @@ func (c *diskCache) read() *cached {
 	return &slices.MaxFunc(files, func(a, b *foundFile) int { return a.modified.Compare(b.modified) }).cached
 }
 
-func (c *diskCache) load(path string) *foundFile {
+// loadAll returns the valid files of all clusters, and the fault of an unusable one.
+func (c *diskCache) loadAll() (files []*foundFile, fault error) {
+	folders, _ := os.ReadDir(c.dir) // The next write reports an unusable directory.
+	for _, folder := range folders {
+		path := filepath.Join(c.dir, folder.Name(), c.fileName())
+		if file, err := c.load(path); err != nil {
+			fault = fmt.Errorf("cache cannot be used: %w file=%q", err, path)
+		} else if file != nil {
+			files = append(files, file)
+		}
+	}
+	return files, fault
+}
+
+// load returns nil without an error if there is no file.
+func (c *diskCache) load(path string) (*foundFile, error) {
 	info, err := os.Stat(path)
 	if err != nil {
-		return nil
+		return nil, nil
 	}
 	var file cacheFile
 	text, err := readRegularFile(path, cacheBytesMax*int64(len(c.namespaces)))
-	if err != nil || json.Unmarshal(text, &file) != nil {
-		return nil
+	if err != nil {
+		return nil, err
+	}
+	if json.Unmarshal(text, &file) != nil {
+		return nil, errDamagedCache
 	}
 	clusterID, err := strconv.ParseUint(file.ClusterID, 16, 64)
 	isIntact := err == nil && file.Format == cacheFormat && file.SHA256 == hashHex(encode(file.Content))
 	if !isIntact || file.Content.Prefix != base64.StdEncoding.EncodeToString([]byte(c.keyPrefix)) {
-		return nil
+		return nil, errDamagedCache
 	}
 
 	stored := content{layers: layers{}, revision: file.Revision, releases: make([]int64, len(c.namespaces))}
@@ -183,7 +197,7 @@ func (c *diskCache) load(path string) *foundFile {
 	for _, namespace := range c.namespaces {
 		values, exists := file.Content.Layers[namespace]
 		if !exists {
-			return nil
+			return nil, errDamagedCache
 		}
 		stored.layers[namespace] = itemSet{}
 		for path, value := range values {
@@ -196,5 +210,5 @@ func (c *diskCache) load(path string) *foundFile {
 		cached:           cached{stored, clusterID, file.HasPassedTrial, file.Rejected},
 		modified:         info.ModTime(),
 		listsOwnEndpoint: slices.ContainsFunc(file.Content.Endpoints, isOwn),
-	}
+	}, nil
 }

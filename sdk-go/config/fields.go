@@ -5,6 +5,8 @@ import (
 	"reflect"
 	"slices"
 	"strings"
+
+	"github.com/folkmoot/folkmoot/sdk-go/internal/store"
 )
 
 // field is a field of a struct that can take a value of the tree.
@@ -60,6 +62,30 @@ func fieldsOf(outer reflect.Type) []field {
 		}
 	}
 	return fields
+}
+
+// checkTags rejects an unknown tag config in any field that a configuration can reach.
+func checkTags(model reflect.Type, visited map[reflect.Type]bool) error {
+	if visited[model] || parsesItself(model) {
+		return nil
+	}
+	visited[model] = true
+
+	switch model.Kind() {
+	case reflect.Pointer, reflect.Slice, reflect.Array, reflect.Map:
+		return checkTags(model.Elem(), visited)
+	case reflect.Struct:
+		for _, field := range fieldsOf(model) {
+			declared := model.FieldByIndex(field.index)
+			if tag := declared.Tag.Get("config"); tag != "" && !field.isRequired {
+				return store.Invalid(`unknown tag config, write config:"required" or remove it field=%q tag=%q`, declared.Name, tag)
+			}
+			if err := checkTags(declared.Type, visited); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
 }
 
 // findField returns the index of the field with this name, or else with this name in another case, or -1.

@@ -49,6 +49,10 @@ type loader[T any] struct {
 }
 
 func newLoader[T any](s *settings) (l *loader[T], err error) {
+	if err := checkTags(reflect.TypeFor[T](), map[reflect.Type]bool{}); err != nil {
+		return nil, err
+	}
+
 	l = &loader[T]{settings: s, validators: make(chan struct{}, validatorsMax)}
 	if l.validate, err = hookOf[T]("WithValidator", s.validator); err != nil {
 		return nil, err

@@ -13,6 +13,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/folkmoot/folkmoot/sdk-go/internal/store"
 )
 
 const (
@@ -90,12 +92,14 @@ func (c *converter) fill(target reflect.Value, from node) {
 		c.fault(from, "expected a value, found null")
 	case kind == reflect.Pointer:
 		c.fill(unshare(target), from)
+	case target.Type() == reflect.TypeFor[time.Time]():
+		c.fillTime(target, from)
 	case parsesItself(target.Type()):
 		if err := eitherReading(unmarshal, target, from); err != nil {
 			c.fault(from, redact(err.Error(), c.root.value, c.root.alternative))
 		}
 	case kind == reflect.Interface && target.NumMethod() == 0:
-		target.Set(reflect.ValueOf(cloneTree(from.value)))
+		c.fillAny(target, from)
 	case kind == reflect.Struct:
 		c.fillStruct(target, from)
 	case kind == reflect.Map:
@@ -107,6 +111,32 @@ func (c *converter) fill(target reflect.Value, from node) {
 			c.fault(from, err.Error())
 		}
 	}
+}
+
+// fillAny merges an object into a default that is a map or a struct. Any other value replaces the default.
+func (c *converter) fillAny(target reflect.Value, from node) {
+	_, isObject := from.value.(map[string]any)
+	preset := target.Elem()
+	kind := reflect.Indirect(preset).Kind()
+	if !isObject || (kind != reflect.Map && kind != reflect.Struct) {
+		target.Set(reflect.ValueOf(cloneTree(from.value)))
+		return
+	}
+
+	merged := reflect.New(preset.Type()).Elem()
+	merged.Set(preset)
+	c.fill(merged, from)
+	target.Set(merged)
+}
+
+// fillTime also accepts a space after the date, and lower case. TOML and RFC 3339 allow both, but Go's parser does not.
+func (c *converter) fillTime(target reflect.Value, from node) {
+	text, _ := from.value.(string)
+	instant, err := time.Parse(time.RFC3339, strings.ToUpper(strings.Replace(text, " ", "T", 1)))
+	if err != nil {
+		c.fault(from, "expected a date with a time and an offset, such as 2006-01-02T15:04:05Z")
+	}
+	target.Set(reflect.ValueOf(instant))
 }
 
 func (c *converter) fillStruct(target reflect.Value, from node) {
@@ -292,13 +322,15 @@ func unmarshal(target reflect.Value, value any) error {
 }
 
 // withoutPanic runs the caller's code. A panic becomes an error, because one release would end all readers at once.
-func withoutPanic(call func() error) (err error) {
-	defer func() {
-		if cause := recover(); cause != nil {
-			err = fmt.Errorf("panic: %v", cause)
-		}
-	}()
-	return call()
+func withoutPanic(call func() error) error {
+	return store.WithoutGoexit(func() (err error) {
+		defer func() {
+			if cause := recover(); cause != nil {
+				err = fmt.Errorf("panic: %v", cause)
+			}
+		}()
+		return call()
+	})
 }
 
 func isNullable(kind reflect.Kind) bool {

@@ -7,6 +7,7 @@ import (
 	"math/rand/v2"
 	"net/netip"
 	"net/url"
+	"runtime"
 	"strconv"
 	"strings"
 	"testing"
@@ -132,4 +133,47 @@ func TestC11_NoUsualSpellingOfAValueSurvivesInAMessage(t *testing.T) {
 		}
 	}
 	equal(t, redact("port 80 of 8080 is on, only", json.Number("80"), "on"), "port *** of 8080 is ***, only")
+}
+
+func TestCF12_NestedDefaultsAreMerged(t *testing.T) {
+	type object = map[string]any
+	newDefaults := func() object {
+		return object{"db": object{"pool": object{"a": 1, "b": 2}}, "typed": map[string]int{"a": 1}, "shop": &shop{1, "p"}}
+	}
+	defaults := newDefaults()
+	value, _, err := convertYAML(t, defaults, "{db: {pool: {a: x}}, typed: {b: 2}, shop: {size: 2}}")
+	must(t, err)
+	equal(t, *value, object{
+		"db": object{"pool": object{"a": "x", "b": 2}}, "typed": map[string]int{"a": 1, "b": 2}, "shop": &shop{2, "p"},
+	})
+	equal(t, defaults, newDefaults())
+}
+
+func TestAMisspeltTagIsRefusedAtAnyDepth(t *testing.T) {
+	type tree struct {
+		Next  *tree
+		Lists map[string][]struct {
+			Host string `config:"requird"`
+		}
+	}
+	_, err := newLoader[tree](nil)
+	contains(t, fmt.Sprint(err), `field="Host" tag="requird"`)
+}
+
+func TestEachSpellingOfAnInstantInTOMLFitsATime(t *testing.T) {
+	for _, text := range []string{"2020-01-01T10:00:00Z", "2020-01-01 11:00:00+01:00", "2020-01-01t10:00:00z"} {
+		tree, alternative, err := items.Trees([]items.Layer{{Items: map[string][]byte{"_.toml": []byte("at=" + text)}}}, nil)
+		must(t, err)
+		value, _, err := convert(struct{ At time.Time }{}, tree, alternative)
+		must(t, err)
+		equal(t, value.At.UTC().Format(time.DateTime), "2020-01-01 10:00:00")
+	}
+}
+
+func TestGoexitInACallbackIsAnError(t *testing.T) {
+	err := withoutPanic(func() error {
+		runtime.Goexit()
+		return nil
+	})
+	contains(t, fmt.Sprint(err), "runtime.Goexit")
 }

@@ -150,10 +150,18 @@ func (r *Reader[T]) open(ctx context.Context, loader *loader[T]) error {
 
 // Current returns the last good configuration, without a request or a lock. All callers share it, so do not change it.
 // During a change callback, it returns the configuration that the callback applies.
-func (r *Reader[T]) Current() *T { return r.current.Load() }
+func (r *Reader[T]) Current() *T {
+	if r.isZero() {
+		return nil
+	}
+	return r.current.Load()
+}
 
 // IsStale reports whether the configuration may be outdated, because the store is unreachable or the reader is closed.
 func (r *Reader[T]) IsStale() bool {
+	if r.isZero() {
+		return true
+	}
 	now, _ := r.state.get()
 	return now.isStale || r.tasks.ctx.Err() != nil
 }
@@ -163,7 +171,7 @@ func (r *Reader[T]) IsStale() bool {
 func (r *Reader[T]) Events(ctx context.Context) iter.Seq[Event[T]] {
 	return func(yield func(Event[T]) bool) {
 		seen := state[T]{delivered: &candidate[T]{parsed: &parsed[T]{}}}
-		for store.ContextError(ctx) == nil && r.tasks.ctx.Err() == nil {
+		for !r.isZero() && store.ContextError(ctx) == nil && r.tasks.ctx.Err() == nil {
 			now, validity := r.state.get()
 			if event := seen.stepTo(now); event != nil {
 				if !yield(*event) {
@@ -211,6 +219,9 @@ func (s *state[T]) stepTo(now state[T]) *Event[T] {
 // Retry takes back the change callback's rejection of the newest release, which the callback then receives again. Call
 // it when the cause lay outside the release, and has passed.
 func (r *Reader[T]) Retry() {
+	if r.isZero() {
+		return
+	}
 	select {
 	case r.retries <- struct{}{}:
 	default: // An earlier request is still pending.
@@ -220,7 +231,12 @@ func (r *Reader[T]) Retry() {
 // Close stops the reader, deletes its report, and waits for a validator or a callback that still runs. [Reader.Current]
 // keeps its value. If the store is unreachable, the report expires after 10 s.
 func (r *Reader[T]) Close() {
+	if r.isZero() {
+		return
+	}
 	r.tasks.stop()
 	r.tasks.running.Wait()
 	r.removeHook()
 }
+
+func (r *Reader[T]) isZero() bool { return r == nil || r.tasks == nil }

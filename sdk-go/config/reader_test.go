@@ -368,3 +368,12 @@ func TestCF4_ANamespaceThatOutgrowsItsViewIsRejectedAndFollowedAgain(t *testing.
 	w.run("del config/shop/head.filler/ --prefix")
 	w.run("config set shop size 2 --wait")
 }
+
+func TestCF6_AFailedStartNamesATruncatedCache(t *testing.T) {
+	w := newWorld(t)
+	dir := t.TempDir()
+	must(t, replaceFile(filepath.Join(dir, "1"), "shop.json", []byte(`{"format":`)))
+	w.member.Stop()
+	_, err := w.tryWatch("a", WithCacheDir(dir), WithInitialTimeout(pollInterval))
+	failsWith(t, err, folkmoot.ErrUnavailable, "cache cannot be used: file is truncated")
+}

@@ -3,6 +3,7 @@ package config
 import (
 	"cmp"
 	"context"
+	"errors"
 	"strings"
 	"time"
 
@@ -45,9 +46,23 @@ func (l *loader[T]) start(ctx context.Context, feed *feed, reporter *reporter) (
 	case ctx.Err() != nil:
 		return chosen, store.ContextError(ctx)
 	case chosen.first == nil:
-		return chosen, err
+		return chosen, l.withCacheFault(err)
 	}
 	return chosen, nil
+}
+
+// withCacheFault adds to the error of a start why the cache was no substitute.
+func (s *settings) withCacheFault(err error) error {
+	coded, isCoded := errors.AsType[*store.Error](err)
+	if s.cache == nil || !isCoded {
+		return err
+	}
+
+	explained := *coded
+	if _, fault := s.cache.loadAll(); fault != nil {
+		explained.Message += "; " + fault.Error()
+	}
+	return &explained
 }
 
 // firstRead waits for the store during the whole initial timeout, which may exceed that of a request.
