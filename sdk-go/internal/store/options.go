@@ -51,6 +51,7 @@ type Options struct {
 	Etcd           *clientv3.Client
 	Namespace      string
 	RequestTimeout time.Duration
+	IsLazy         bool
 	Binding        Binding
 	ViewBytesMax   int
 	Logger         *slog.Logger
@@ -228,6 +229,11 @@ func readPEM(noun, source string) ([]byte, error) {
 
 // readFile leaves the path out of its errors, because it may be the secret itself (C-11).
 func readFile(path string) ([]byte, error) {
+	// A pipe can block for ever, and is empty when a later login or connection reads it again.
+	if info, err := os.Stat(path); err == nil && !info.Mode().IsRegular() {
+		return nil, errors.New("path is a pipe, device or directory, pass a regular file")
+	}
+
 	file, err := os.Open(path)
 	if err != nil {
 		return nil, errors.Unwrap(err)

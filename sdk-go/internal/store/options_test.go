@@ -6,12 +6,15 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
+	"os/exec"
+	"path/filepath"
 	"strings"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	sdkmetric "go.opentelemetry.io/otel/sdk/metric"
 	"go.opentelemetry.io/otel/sdk/metric/metricdata"
 )
@@ -32,6 +35,22 @@ func TestC11_C12_InvalidVariablesAreRefusedWithoutRepeatingASecret(t *testing.T)
 			equal(t, strings.Contains(err.Error(), "hunter2"), false)
 		})
 	}
+}
+
+func TestAPipeIsRefusedAsAPasswordOrCertificate(t *testing.T) {
+	pipe := filepath.Join(t.TempDir(), "pipe")
+	equal(t, exec.Command("mkfifo", pipe).Run(), nil)
+
+	var options Options
+	options.SetPasswordFile("root", pipe)
+	options.SetTLSFiles(pipe, pipe, pipe)
+	mentions(t, errorOf(options.Password()), "pass a regular file")
+	mentions(t, errorOf(options.TLS()), "pass a regular file")
+}
+
+func TestAMissingLoginNamesTheRemedy(t *testing.T) {
+	const wasSent = true
+	mentions(t, classify(rpctypes.ErrGRPCUserEmpty, wasSent, "").err, "set FOLKMOOT_USER")
 }
 
 func TestS1_ATTLOutOfRangeIsRejected(t *testing.T) {

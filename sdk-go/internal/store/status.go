@@ -72,6 +72,10 @@ func classify(err error, wasSent bool, endpoint string) *failure {
 		result.err.Code = PermissionDenied
 	}
 
+	if strings.HasSuffix(reply.Message(), "user name is empty") {
+		result.err.Message += "; the store requires a login, set FOLKMOOT_USER and FOLKMOOT_PASSWORD or use WithCredentials"
+	}
+
 	// The status itself is no cause: a gRPC handler that returns the error would pass the store's code to its caller.
 	if known, ok := errors.AsType[rpctypes.EtcdError](rpctypes.Error(err)); ok {
 		result.err.Cause = known
