@@ -57,7 +57,7 @@ func newQueue[O LockOption](ctx context.Context, c *Client, name string, kind re
 		return nil, err
 	}
 
-	q := &queue{name: name, kind: kind}
+	q := &queue{connection: c.store, name: name, kind: kind}
 	for _, option := range options {
 		if LockOption(option) != nil {
 			option.applyToLock(&q.lockOptions)
@@ -74,14 +74,20 @@ func newQueue[O LockOption](ctx context.Context, c *Client, name string, kind re
 	return q, nil
 }
 
-// limitWait applies WithWaitTimeout.
-func (q *queue) limitWait(ctx context.Context) (context.Context, context.CancelFunc) {
+// limitWait applies WithWaitTimeout, and ends the wait while a client that closes can still delete its key (M-4).
+func (q *queue) limitWait(ctx context.Context) (context.Context, func()) {
+	ctx, finish := q.connection.UntilClose(ctx)
 	if q.waitTimeout == nil {
-		return ctx, func() {}
+		return ctx, finish
 	}
+
 	late := store.Errorf(store.DeadlineExceeded, "%s not acquired in time name=%q timeout=%v", q.kind.noun(), q.name, *q.waitTimeout)
 	late.Cause = context.DeadlineExceeded
-	return context.WithTimeoutCause(ctx, *q.waitTimeout, late)
+	ctx, cancel := context.WithTimeoutCause(ctx, *q.waitTimeout, late)
+	return ctx, func() {
+		cancel()
+		finish()
+	}
 }
 
 // Guard is a held lock. The caller must call [Guard.Unlock], also after a loss.

@@ -17,10 +17,11 @@ const shortQueue = 16
 // oldest key holds the lock, and each waiter watches its predecessor (M-2).
 type queue struct {
 	lockOptions
-	name    string
-	kind    recipeKind
-	session *store.Session
-	gates   *gates
+	connection *store.Store
+	name       string
+	kind       recipeKind
+	session    *store.Session
+	gates      *gates
 	// private is set if the session ends with this lock (M-13).
 	private *privateLease
 }

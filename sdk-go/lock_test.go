@@ -169,3 +169,36 @@ func TestE8_OnlyAnErrorWithoutAnOutageEndsALeader(t *testing.T) {
 		return err == nil && string(batch.Events[len(batch.Events)-1].Kv.Value) == workFailed
 	})
 }
+
+func TestM4_CloseRemovesTheWaitersButNotTheHolder(t *testing.T) {
+	r := newRecipeTest(t)
+	other := r.connect()
+	_, err := r.Lock(r.ctx, "r")
+	r.expect(err, nil)
+
+	mutex := r.session().Mutex("r")
+	election := r.session().Election("r")
+	hold := func(context.Context, *Guard) error { return nil }
+	lead := func(context.Context, *Leadership) error { return nil }
+	waits := []func() error{
+		func() error { return r.WithLock(r.ctx, "r", hold) },
+		func() error { return r.Lead(r.ctx, "r", lead) },
+		func() error { return mutex.Run(r.ctx, hold) },
+		func() error { return election.Run(r.ctx, "", lead) },
+	}
+	ended := make(chan error, len(waits))
+	for _, wait := range waits {
+		go func() { ended <- wait() }()
+	}
+	r.awaitKeys("r/", 1+len(waits))
+
+	r.expect(r.Close(), nil)
+	for range waits {
+		r.expect(nextOf(r, ended), ErrClosed)
+	}
+	left, err := other.KV().Get(r.ctx, "r/", clientv3.WithPrefix())
+	r.expect(err, nil)
+	if left.Count != 1 {
+		t.Fatalf("got the keys %v, want only the holder's", left.Kvs)
+	}
+}

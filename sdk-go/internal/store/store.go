@@ -117,6 +117,9 @@ func (s *Store) ViewBytesMax() int { return s.options.ViewBytesMax }
 // Binding returns which leases are bound to their connection.
 func (s *Store) Binding() Binding { return s.options.Binding }
 
+// IsLazy reports whether the program has chosen to start without the store.
+func (s *Store) IsLazy() bool { return s.options.IsLazy }
+
 // LostResponses counts the attempts of writes that got no response. If the number is the same before and after a call,
 // no attempt of that call is still in flight.
 func (s *Store) LostResponses() uint64 { return s.lostResponses.Load() }
@@ -155,6 +158,26 @@ func (s *Store) OnClose(hook func(context.Context)) (remove func()) {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		delete(s.closeHooks, &hook)
+	}
+}
+
+// UntilClose returns a child of ctx that a close ends first. The close then waits for finish, so that the call can start
+// its [Store.Cleanup].
+func (s *Store) UntilClose(ctx context.Context) (child context.Context, finish func()) {
+	child, cancel := context.WithCancelCause(ctx)
+	finished := make(chan struct{})
+	removeHook := s.OnClose(func(closing context.Context) {
+		cancel(Errorf(Closed, "the client is closed"))
+		select {
+		case <-finished:
+		case <-closing.Done():
+		}
+	})
+
+	return child, func() {
+		removeHook()
+		cancel(nil)
+		close(finished)
 	}
 }
 
