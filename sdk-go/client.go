@@ -50,7 +50,7 @@ func Connect(ctx context.Context, options ...Option) (*Client, error) {
 	if err != nil {
 		return nil, err
 	}
-	if !settings.isLazy {
+	if !settings.IsLazy {
 		if err := opened.Verify(ctx); err != nil {
 			opened.Close()
 			return nil, err
@@ -64,12 +64,13 @@ func Connect(ctx context.Context, options ...Option) (*Client, error) {
 // A read is retried until the request timeout. A write is retried only if it was certainly not applied, and otherwise
 // fails with [ErrAmbiguous] or [ErrDeadlineExceeded]. A response may have half of FOLKMOOT_MAX_VIEW_BYTES, by default
 // 32 MiB. GetStream is not supported.
-func (c *Client) KV() clientv3.KV { return c.store.KV }
+func (c *Client) KV() clientv3.KV { return checkedKV{store.Of(c)} }
 
 // Close deregisters the client's instances, ends its sessions and readers, and waits for its goroutines. It waits at most
 // 1.5 s for the store. A health check or a callback of the client must not call it.
 //
 // Locks and sessions that are still open stay in the store until their TTL ends, because their work may still be running.
+// A call that waits for a lock or leadership leaves its queue, and fails with [ErrClosed].
 func (c *Client) Close() error {
 	if store.Of(c) == nil {
 		return store.ErrNoClient
@@ -83,8 +84,7 @@ type Option func(*clientSettings)
 
 type clientSettings struct {
 	store.Options
-	isLazy bool
-	err    error
+	err error
 }
 
 func (s *clientSettings) require(condition bool, message string) {
@@ -165,7 +165,7 @@ func WithRequestTimeout(timeout time.Duration) Option {
 
 // WithLazyConnect makes [Connect] return without a request, so that a program can start while the store is down.
 func WithLazyConnect() Option {
-	return func(s *clientSettings) { s.isLazy = true }
+	return func(s *clientSettings) { s.IsLazy = true }
 }
 
 // WithLogger sets the logger; [slog.Default] by default. Its handler must not use the client.

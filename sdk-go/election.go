@@ -94,12 +94,17 @@ func (s *Session) Election(name string) *Election {
 //
 // Its errors are those of [Mutex.Lock], with [ErrNotLeader] for a deleted key.
 func (e *Election) Campaign(ctx context.Context, value string) (*Leadership, error) {
+	if e == nil {
+		return nil, errNoElection
+	}
 	q, err := e.session.queue(ctx, e.name, kindElection, WithOwner(value))
 	if err != nil {
 		return nil, err
 	}
 	announceElection(q.session.Store(), e.name)
 
+	ctx, cancel := q.limitWait(ctx)
+	defer cancel()
 	leader, err := q.acquire(ctx)
 	if err != nil {
 		return nil, err
@@ -110,6 +115,9 @@ func (e *Election) Campaign(ctx context.Context, value string) (*Leadership, err
 // Run campaigns, runs work, resigns, and returns the work's error. A loss cancels the work's context with the cause
 // [ErrNotLeader] or [ErrSessionLost], and the call returns that error once the work has ended.
 func (e *Election) Run(ctx context.Context, value string, work func(context.Context, *Leadership) error) error {
+	if e == nil {
+		return errNoElection
+	}
 	if work == nil {
 		return nilWork(e.name)
 	}
@@ -148,6 +156,9 @@ func (l *Leadership) run(ctx context.Context, work func(context.Context, *Leader
 
 // Proclaim replaces the published value. It fails with [ErrNotLeader] once the leader's key is gone.
 func (l *Leadership) Proclaim(ctx context.Context, value string) error {
+	if l == nil || l.leader == nil {
+		return errNoFence
+	}
 	if ctx == nil {
 		return store.ErrNoContext
 	}
@@ -168,6 +179,9 @@ func (l *Leadership) Proclaim(ctx context.Context, value string) error {
 // WaitSuspended returns nil when the session has lost contact with the store. The leadership is then still valid but may
 // soon be lost, so work that is slow to stop can prepare for that. It fails when ctx or the leadership ends.
 func (l *Leadership) WaitSuspended(ctx context.Context) error {
+	if l == nil || l.leader == nil {
+		return errNoFence
+	}
 	if ctx == nil {
 		return store.ErrNoContext
 	}

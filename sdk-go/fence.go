@@ -55,18 +55,27 @@ func newFence(session *store.Session, kv *mvccpb.KeyValue, lossCode store.Code) 
 
 // Token returns the fencing token, which is greater than those of all earlier holders.
 func (f *Fence) Token() Token {
+	if f.isZero() {
+		return Token{}
+	}
 	f.isExposed.Store(true)
 	return Token{Revision: f.created, ClusterID: f.session.Store().ClusterID(), Key: f.key}
 }
 
 // Context returns a context that ends at a loss or release. [context.Cause] then returns the reason.
 func (f *Fence) Context() context.Context {
+	if f.isZero() {
+		return endedContext(errNoFence)
+	}
 	return f.valid
 }
 
 // Check returns the reason for which the holder must stop, or nil. It sends no request, but reads the clock, so after a
 // pause of the process it reports a loss before the context does.
 func (f *Fence) Check() error {
+	if f.isZero() {
+		return errNoFence
+	}
 	if err := f.session.Check(); err != nil {
 		return err
 	}
@@ -79,7 +88,7 @@ func (f *Fence) Check() error {
 // After a loss, Commit applies neither branch, and fails with [ErrNotHeld], [ErrNotLeader] or [ErrSessionLost]. If the
 // response is lost or ctx ends during the call, the transaction may have been applied before that loss.
 func (f *Fence) Txn(ctx context.Context) clientv3.Txn {
-	return &fencedTxn{ctx: ctx, fence: f}
+	return &transaction{ctx: ctx, commit: f.commit}
 }
 
 // Put stores one value with [Fence.Txn].
@@ -141,36 +150,15 @@ func (f *Fence) released() error {
 	return store.Errorf(f.lossCode, "released by its holder token=%d", f.created)
 }
 
-type fencedTxn struct {
-	ctx        context.Context
-	fence      *Fence
-	conditions []clientv3.Cmp
-	then       []clientv3.Op
-	orElse     []clientv3.Op
-}
-
-func (t *fencedTxn) If(conditions ...clientv3.Cmp) clientv3.Txn {
-	t.conditions = append(t.conditions, conditions...)
-	return t
-}
-
-func (t *fencedTxn) Then(operations ...clientv3.Op) clientv3.Txn {
-	t.then = append(t.then, operations...)
-	return t
-}
-
-func (t *fencedTxn) Else(operations ...clientv3.Op) clientv3.Txn {
-	t.orElse = append(t.orElse, operations...)
-	return t
-}
-
-func (t *fencedTxn) Commit() (*clientv3.TxnResponse, error) {
-	fence := t.fence
+func (f *Fence) commit(t *transaction) (*clientv3.TxnResponse, error) {
+	if f.isZero() {
+		return nil, errNoFence
+	}
 	if t.ctx == nil {
 		return nil, store.ErrNoContext
 	}
 	// Only the session is checked, because work that must stop may still save its state (G-3).
-	if err := fence.session.Check(); err != nil {
+	if err := f.session.Check(); err != nil {
 		return nil, err
 	}
 
@@ -180,13 +168,13 @@ func (t *fencedTxn) Commit() (*clientv3.TxnResponse, error) {
 	if isNested {
 		operations = []clientv3.Op{clientv3.OpTxn(t.conditions, t.then, t.orElse)}
 	}
-	response, err := fence.session.Store().Txn(t.ctx).If(fence.holds()).Then(operations...).Commit()
+	response, err := checkedKV{f.session.Store()}.Txn(t.ctx).If(f.holds()).Then(operations...).Commit()
 	if err != nil {
 		return nil, err
 	}
 	if !response.Succeeded {
-		err := store.Errorf(fence.lossCode, "transaction rejected, fencing token is no longer valid token=%d", fence.created)
-		fence.end(err)
+		err := store.Errorf(f.lossCode, "transaction rejected, fencing token is no longer valid token=%d", f.created)
+		f.end(err)
 		return nil, err
 	}
 	if !isNested {

@@ -34,8 +34,8 @@ func (s *Session) Mutex(name string, options ...MutexOption) *Mutex {
 
 // queue checks the arguments of a call, and returns this session's access to a queue.
 func (s *Session) queue(ctx context.Context, name string, kind recipeKind, options ...MutexOption) (*queue, error) {
-	if s == nil {
-		return nil, store.Invalid("session is nil, open one with NewSession name=%q", name)
+	if s.isZero() {
+		return nil, errNoSession
 	}
 	q, err := newQueue(ctx, s.client, name, kind, options)
 	if err != nil {
@@ -51,6 +51,9 @@ func (s *Session) queue(ctx context.Context, name string, kind recipeKind, optio
 // It fails with [ErrSessionLost] or [ErrClosed] when the session ends, with [ErrNotHeld] when another client deletes
 // the waiter's key, and with [ErrConflict] if a key without a lease blocks the queue.
 func (m *Mutex) Lock(ctx context.Context) (*Guard, error) {
+	if m == nil {
+		return nil, errNoMutex
+	}
 	q, err := m.session.queue(ctx, m.name, kindLock, m.options...)
 	if err != nil {
 		return nil, err
@@ -62,6 +65,9 @@ func (m *Mutex) Lock(ctx context.Context) (*Guard, error) {
 
 // TryLock acquires the lock if it has no holder and no waiter, and otherwise fails with [ErrWouldBlock].
 func (m *Mutex) TryLock(ctx context.Context) (*Guard, error) {
+	if m == nil {
+		return nil, errNoMutex
+	}
 	q, err := m.session.queue(ctx, m.name, kindLock, m.options...)
 	if err != nil {
 		return nil, err
@@ -73,6 +79,9 @@ func (m *Mutex) TryLock(ctx context.Context) (*Guard, error) {
 
 // Run runs work under [Mutex.Lock], as [Client.WithLock] does.
 func (m *Mutex) Run(ctx context.Context, work func(context.Context, *Guard) error) error {
+	if m == nil {
+		return errNoMutex
+	}
 	if work == nil {
 		return nilWork(m.name)
 	}
@@ -85,6 +94,9 @@ func (m *Mutex) Run(ctx context.Context, work func(context.Context, *Guard) erro
 
 // Contenders returns the holder and all waiters, in the order of the queue.
 func (m *Mutex) Contenders(ctx context.Context) ([]Contender, error) {
+	if m == nil {
+		return nil, errNoMutex
+	}
 	q, err := m.session.queue(ctx, m.name, kindLock)
 	if err != nil {
 		return nil, err

@@ -83,6 +83,9 @@ func (c *Client) Observe(ctx context.Context, name string) (*Observer, error) {
 // Next returns the present state first, and then waits for each change. After an outage it may skip states, but never
 // the last one. No event is lost when ctx ends.
 func (o *Observer) Next(ctx context.Context) (LeaderEvent, error) {
+	if o == nil || o.view == nil {
+		return LeaderEvent{}, errNoObserver
+	}
 	if ctx == nil {
 		return LeaderEvent{}, store.ErrNoContext
 	}

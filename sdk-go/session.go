@@ -3,6 +3,7 @@ package folkmoot
 import (
 	"context"
 	"iter"
+	"slices"
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -77,23 +78,51 @@ func (c *Client) openSession(ctx context.Context, options store.SessionOptions) 
 }
 
 // Lease returns the id of the lease. A key that is put with it ends with the session.
-func (s *Session) Lease() clientv3.LeaseID { return s.lease.Lease() }
+func (s *Session) Lease() clientv3.LeaseID {
+	if s.isZero() {
+		return clientv3.NoLease
+	}
+	return s.lease.Lease()
+}
 
 // TTL returns the TTL that the store has granted.
-func (s *Session) TTL() time.Duration { return s.lease.TTL() }
+func (s *Session) TTL() time.Duration {
+	if s.isZero() {
+		return 0
+	}
+	return s.lease.TTL()
+}
 
 // Remaining returns how long the session stays valid if no further keepalive is acknowledged.
-func (s *Session) Remaining() time.Duration { return s.lease.Remaining() }
+func (s *Session) Remaining() time.Duration {
+	if s.isZero() {
+		return 0
+	}
+	return s.lease.Remaining()
+}
 
 // Context returns a context that ends with the session. Its [context.Cause] is [ErrSessionLost] or [ErrClosed].
-func (s *Session) Context() context.Context { return s.lease.Context() }
+func (s *Session) Context() context.Context {
+	if s.isZero() {
+		return endedContext(errNoSession)
+	}
+	return s.lease.Context()
+}
 
 // Check returns [ErrSessionLost] or [ErrClosed] if the session is over. It sends no request, but reads the clock, so after
 // a pause of the process it reports a loss sooner than [Session.Context].
-func (s *Session) Check() error { return s.lease.Check() }
+func (s *Session) Check() error {
+	if s.isZero() {
+		return errNoSession
+	}
+	return s.lease.Check()
+}
 
 // State returns the present state.
 func (s *Session) State() SessionState {
+	if s.isZero() {
+		return SessionClosed
+	}
 	state, _ := s.lease.State()
 	return state
 }
@@ -101,6 +130,9 @@ func (s *Session) State() SessionState {
 // States yields the present state and then each change, until the session or ctx ends. A slow loop may skip states, but
 // never the last one.
 func (s *Session) States(ctx context.Context) iter.Seq[SessionState] {
+	if s.isZero() {
+		return slices.Values([]SessionState{SessionClosed})
+	}
 	return func(yield func(SessionState) bool) {
 		for store.ContextError(ctx) == nil {
 			state, changed := s.lease.State()
@@ -120,6 +152,9 @@ func (s *Session) States(ctx context.Context) iter.Seq[SessionState] {
 // If the store does not respond within 5 s, Close fails and the lease expires by itself. If ctx ends first, the revocation
 // continues in the background.
 func (s *Session) Close(ctx context.Context) error {
+	if s.isZero() {
+		return errNoSession
+	}
 	if ctx == nil {
 		return store.ErrNoContext
 	}
@@ -127,4 +162,9 @@ func (s *Session) Close(ctx context.Context) error {
 }
 
 // Detach ends the session without revoking its lease. Its keys stay until the TTL ends.
-func (s *Session) Detach() { s.lease.Detach() }
+func (s *Session) Detach() {
+	if s.isZero() {
+		return
+	}
+	s.lease.Detach()
+}

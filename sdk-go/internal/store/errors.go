@@ -79,6 +79,9 @@ func Invalid(format string, args ...any) *Error { return Errorf(InvalidArgument,
 
 // Error returns the message, the endpoint and the code.
 func (e *Error) Error() string {
+	if e == nil {
+		return "<nil>"
+	}
 	if e.Endpoint == "" {
 		return fmt.Sprintf("%s code=%s", e.Message, e.Code)
 	}
@@ -86,13 +89,21 @@ func (e *Error) Error() string {
 }
 
 // Is reports whether target is the code of this error.
-func (e *Error) Is(target error) bool { return target == e.Code }
+func (e *Error) Is(target error) bool { return e != nil && target == e.Code }
 
 // Unwrap returns the cause.
-func (e *Error) Unwrap() error { return e.Cause }
+func (e *Error) Unwrap() error {
+	if e == nil {
+		return nil
+	}
+	return e.Cause
+}
 
 // Retryable reports whether the same call may succeed later. A retry is safe only without MaybeApplied.
 func (e *Error) Retryable() bool {
+	if e == nil {
+		return false
+	}
 	return e.Code == DeadlineExceeded || e.Code == Unavailable || e.Code == Conflict || e.Code == StaleRead
 }
 
