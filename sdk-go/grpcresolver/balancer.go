@@ -2,6 +2,7 @@ package grpcresolver
 
 import (
 	"errors"
+	"strings"
 	"sync/atomic"
 
 	"google.golang.org/grpc/balancer"
@@ -10,6 +11,8 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/connectivity"
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/reflect/protoreflect"
+	"google.golang.org/protobuf/reflect/protoregistry"
 
 	"github.com/folkmoot/folkmoot/sdk-go/internal/store"
 	"github.com/folkmoot/folkmoot/sdk-go/registry"
@@ -109,22 +112,62 @@ func (p *picker) Pick(info balancer.PickInfo) (balancer.PickResult, error) {
 		pick.Discard()
 		return result, err
 	}
-	result.Done = func(done balancer.DoneInfo) { report(pick, done) }
+	result.Done = func(done balancer.DoneInfo) { report(pick, info.FullMethodName, done) }
 	return result, nil
 }
 
 // report counts only the codes that show a fault of the instance. NotFound, for example, is a proper response.
-func report(pick *registry.Pick, done balancer.DoneInfo) {
-	if !done.BytesSent {
+func report(pick *registry.Pick, method string, done balancer.DoneInfo) {
+	if isCausedByCaller(method, done) {
 		pick.Discard()
 		return
 	}
 	switch status.Code(done.Err) {
-	case codes.Canceled:
-		pick.Discard()
 	case codes.Unavailable, codes.DeadlineExceeded, codes.Internal, codes.Unknown, codes.DataLoss:
 		pick.Done(done.Err)
 	default:
 		pick.Done(nil)
 	}
+}
+
+// sendFailures begin the errors of a message that gRPC cannot send. Their codes alone do not show the side.
+var sendFailures = []string{
+	"grpc: error while marshaling",
+	"grpc: error while compressing",
+	"trying to send message larger than max",
+	"SendMsg called after CloseSend",
+}
+
+// isCausedByCaller reports whether the end of a call is no evidence about the instance (LB-6).
+func isCausedByCaller(method string, done balancer.DoneInfo) bool {
+	result := status.Convert(done.Err)
+	if !done.BytesSent || result.Code() == codes.Canceled {
+		return true
+	}
+
+	if result.Code() == codes.DeadlineExceeded {
+		// A deadline is a usual end of a stream, and the instance may have waited for the caller's next message.
+		callerStreams, instanceStreams := streamsOf(method)
+		return callerStreams || (instanceStreams && done.BytesReceived)
+	}
+
+	for _, failure := range sendFailures {
+		if strings.HasPrefix(result.Message(), failure) {
+			// An instance that cannot send its response reports the same texts.
+			callerStreams, _ := streamsOf(method)
+			return !done.BytesReceived || (callerStreams && len(done.Trailer) == 0)
+		}
+	}
+	return false
+}
+
+// streamsOf looks up "/package.Service/Method" in the program's generated code, because gRPC passes only the name to a
+// balancer. An unknown method counts as unary.
+func streamsOf(method string) (callerStreams, instanceStreams bool) {
+	name := strings.ReplaceAll(strings.TrimPrefix(method, "/"), "/", ".")
+	found, _ := protoregistry.GlobalFiles.FindDescriptorByName(protoreflect.FullName(name))
+	if descriptor, isMethod := found.(protoreflect.MethodDescriptor); isMethod {
+		return descriptor.IsStreamingClient(), descriptor.IsStreamingServer()
+	}
+	return false, false
 }

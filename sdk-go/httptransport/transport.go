@@ -6,7 +6,10 @@
 //   - Its method is GET, HEAD, OPTIONS or TRACE, or it has the header Idempotency-Key.
 //
 // A request with a body also needs GetBody, which [http.NewRequest] sets for bodies in memory. A response is never
-// retried, but a status of 500 or above counts as a failure of the instance.
+// retried.
+//
+// An instance has failed if it sends no response or a status from 500, or if it cuts or stalls the body. The caller's own
+// headers, body, slowness or cancellation do not count against it. A call is open until its body is read or closed.
 package httptransport
 
 import (
@@ -32,8 +35,6 @@ const (
 	idlePerInstance  = 16
 )
 
-var errServerStatus = errors.New("instance responded with a server error")
-
 // Transport is an [http.RoundTripper] for one service. It is safe for concurrent use.
 type Transport struct {
 	instances  *registry.Balancer
@@ -54,6 +55,9 @@ func WithAttempts(attempts int) Option {
 //
 // The default uses no proxy, and requires certificates for the name of the service. With TLS, set ServerName in your
 // transport too. Otherwise it accepts the certificate of any host that a record names.
+//
+// If a transport without support for net/http/httptrace returns an error, only a network error or a timeout counts as a
+// failure of the instance.
 func WithBase(base http.RoundTripper) Option {
 	return func(t *Transport) { t.base = base }
 }
@@ -66,8 +70,8 @@ func WithOtherHosts(next http.RoundTripper) Option {
 
 // New returns a transport for URLs whose host is the service of this balancer. The caller closes the balancer.
 func New(instances *registry.Balancer, options ...Option) (*Transport, error) {
-	if instances == nil {
-		return nil, store.Invalid("balancer must not be nil")
+	if instances.Service() == "" {
+		return nil, store.Invalid("balancer is missing, create one with Registry.Balancer")
 	}
 
 	t := &Transport{instances: instances, base: defaultBase(instances.Service()), attempts: defaultAttempts}
@@ -100,6 +104,14 @@ func defaultBase(service string) http.RoundTripper {
 
 // RoundTrip sends the request to an instance. Without a usable one, the error is folkmoot.ErrNoInstances.
 func (t *Transport) RoundTrip(request *http.Request) (*http.Response, error) {
+	if request == nil {
+		return nil, store.Invalid("request is nil, create one with http.NewRequest")
+	}
+	if t == nil || t.instances == nil {
+		closeBody(request)
+		return nil, store.Invalid("transport is missing, create one with httptransport.New")
+	}
+
 	service := t.instances.Service()
 	if request.URL == nil || !strings.EqualFold(request.URL.Host, service) {
 		if t.otherHosts != nil {
@@ -120,7 +132,7 @@ func (t *Transport) RoundTrip(request *http.Request) (*http.Response, error) {
 	attempt := request.Clone(ctx)
 	tries := map[string]int{}
 	for {
-		response, failure := t.send(attempt, pick)
+		response, failure := send(t.base, attempt, pick)
 		if failure == nil {
 			return response, nil
 		}
@@ -150,25 +162,6 @@ func (t *Transport) pickUntried(ctx context.Context, tries map[string]int) *regi
 		return nil
 	}
 	return pick
-}
-
-// send makes one attempt, and reports its result to the balancer. It changes the request.
-func (t *Transport) send(request *http.Request, pick *registry.Pick) (*http.Response, error) {
-	if request.Host == "" {
-		request.Host = request.URL.Host
-	}
-	request.URL.Host = pick.Addr()
-
-	response, err := t.base.RoundTrip(request)
-	switch {
-	case errors.Is(request.Context().Err(), context.Canceled):
-		pick.Discard()
-	case response != nil && response.StatusCode >= http.StatusInternalServerError:
-		pick.Done(errServerStatus)
-	default:
-		pick.Done(err)
-	}
-	return response, err
 }
 
 func isSafeToRetry(request *http.Request, failure error) bool {
@@ -214,6 +207,9 @@ func closeBody(request *http.Request) {
 
 // CloseIdleConnections closes the idle connections of the underlying transports.
 func (t *Transport) CloseIdleConnections() {
+	if t == nil {
+		return
+	}
 	for _, transport := range []http.RoundTripper{t.base, t.otherHosts} {
 		if closer, ok := transport.(interface{ CloseIdleConnections() }); ok {
 			closer.CloseIdleConnections()

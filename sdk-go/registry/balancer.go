@@ -1,10 +1,13 @@
 package registry
 
 import (
+	"cmp"
 	"context"
+	"fmt"
 	"math/rand/v2"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/folkmoot/folkmoot/sdk-go/internal/store"
@@ -14,6 +17,9 @@ const (
 	picksMetric       = "folkmoot.balancer.picks"
 	outcomePicked     = "picked"
 	outcomeNoInstance = "no_instance"
+
+	// failureCharsMax shortens a failure in the log, because the instance may have chosen its text.
+	failureCharsMax = 200
 )
 
 // Balancer picks an instance of one service for each call. It is safe for concurrent use.
@@ -29,17 +35,27 @@ type Balancer struct {
 	mutex    sync.Mutex
 	picker   picker
 	revision int64
+	// unread is the reason why the instances have never been read, or nil.
+	unread error
 	// changed is closed and replaced at each change.
 	changed chan struct{}
 }
 
 // Balancer reads the instances of a service, and follows them until [Balancer.Close]. ctx covers only that read.
+//
+// With [folkmoot.WithLazyConnect], it also succeeds during an outage, after the request timeout. Picks then fail with
+// [folkmoot.ErrUnavailable] until the store is back.
 func (r Registry) Balancer(ctx context.Context, service string, policy Policy) (*Balancer, error) {
 	if policy < RoundRobin || policy > RingHash {
 		return nil, invalid("unknown policy, use RoundRobin, WeightedRandom, P2C or RingHash policy=%d", policy)
 	}
 	subscription, err := r.Subscribe(ctx, service)
-	if err != nil {
+	var unread error
+	if store.IsTransient(err) && r.store.IsLazy() && ctx.Err() == nil {
+		r.store.Logger().Warn("instances not read yet, retrying in the background", "service", service, "error", err)
+		unread = store.Errorf(store.Unavailable, "store has not responded yet, so no instance is known service=%q", service)
+		subscription = r.follow(r.store.UnreadView(r.layout.serviceKeys(service), r.layout.selection()))
+	} else if err != nil {
 		return nil, err
 	}
 	snapshot, err := subscription.Next(ctx)
@@ -57,6 +73,7 @@ func (r Registry) Balancer(ctx context.Context, service string, policy Policy) (
 		changed:      make(chan struct{}),
 	}
 	b.apply(snapshot)
+	b.unread = unread
 	r.store.Count(picksMetric, service, outcomePicked, 0)
 	r.store.Count(picksMetric, service, outcomeNoInstance, 0)
 
@@ -78,12 +95,21 @@ func (b *Balancer) follow(ctx context.Context) {
 		case err != nil:
 			// The cause may end, as a revoked permission can. Without a retry, calls would go to dead instances for ever.
 			retryLog.Failed(b.store.Logger(), b.service, "service subscription failed", err)
+			b.explainUnread(err)
 			_ = backoff.Wait(ctx)
-		case event.Kind == Delta:
+		case event.Kind == Delta || event.Kind == Fresh:
 			backoff.Reset()
 			retryLog.Succeeded()
 			b.apply(event)
 		}
+	}
+}
+
+func (b *Balancer) explainUnread(err error) {
+	b.mutex.Lock()
+	defer b.mutex.Unlock()
+	if b.unread != nil {
+		b.unread = err
 	}
 }
 
@@ -97,7 +123,8 @@ func (b *Balancer) apply(event Event) {
 	for _, instance := range event.Removed {
 		b.picker.remove(instance.ID)
 	}
-	b.revision = event.Revision
+	b.revision = cmp.Or(event.Revision, b.revision)
+	b.unread = nil
 	close(b.changed)
 	b.changed = make(chan struct{})
 }
@@ -107,6 +134,10 @@ type hashKey struct{}
 // ContextWithHashKey returns a context whose calls [RingHash] sends to the instance of this key.
 // Other policies ignore the key.
 func ContextWithHashKey(ctx context.Context, key string) context.Context {
+	if ctx == nil {
+		// The call that receives it reports the error.
+		return nil
+	}
 	return context.WithValue(ctx, hashKey{}, key)
 }
 
@@ -120,6 +151,9 @@ func (b *Balancer) Pick(ctx context.Context) (*Pick, error) {
 // PickRanked is like [Balancer.Pick], among the usable instances whose address has the lowest rank. A transport uses
 // it to prefer connected instances, or those that it has not tried yet. rank must not block or call the balancer.
 func (b *Balancer) PickRanked(ctx context.Context, rank func(addr string) int) (*Pick, error) {
+	if b.isZero() {
+		return nil, invalid("balancer is missing, create one with Registry.Balancer")
+	}
 	if ctx == nil {
 		return nil, store.ErrNoContext
 	}
@@ -134,6 +168,9 @@ func (b *Balancer) PickRanked(ctx context.Context, rank func(addr string) int) (
 	chosen := b.picker.pick(key, rank, now)
 	if chosen == nil {
 		b.store.Count(picksMetric, b.service, outcomeNoInstance, 1)
+		if b.unread != nil {
+			return nil, b.unread
+		}
 		return nil, store.Errorf(store.NoInstances, "no instance available service=%q last_seen_revision=%d",
 			b.service, b.revision)
 	}
@@ -142,10 +179,18 @@ func (b *Balancer) PickRanked(ctx context.Context, rank func(addr string) int) (
 }
 
 // Service returns the name of the service.
-func (b *Balancer) Service() string { return b.service }
+func (b *Balancer) Service() string {
+	if b.isZero() {
+		return ""
+	}
+	return b.service
+}
 
 // Instances returns the last known instances, of any health, sorted by id.
 func (b *Balancer) Instances() []Instance {
+	if b.isZero() {
+		return nil
+	}
 	b.mutex.Lock()
 	defer b.mutex.Unlock()
 	return instancesOf(b.picker.hosts)
@@ -154,6 +199,9 @@ func (b *Balancer) Instances() []Instance {
 // Usable returns the instances that may receive calls by their health and weight.
 // The channel is closed at the next change of any instance.
 func (b *Balancer) Usable() (instances []Instance, changed <-chan struct{}) {
+	if b.isZero() {
+		return nil, nil
+	}
 	b.mutex.Lock()
 	defer b.mutex.Unlock()
 	return instancesOf(b.picker.usable()), b.changed
@@ -168,7 +216,14 @@ func instancesOf(hosts []*host) []Instance {
 }
 
 // Close stops following the service. Later picks fail with [folkmoot.ErrClosed], as they do after the client is closed.
-func (b *Balancer) Close() { b.subscription.Close() }
+func (b *Balancer) Close() {
+	if b.isZero() {
+		return
+	}
+	b.subscription.Close()
+}
+
+func (b *Balancer) isZero() bool { return b == nil || b.store == nil }
 
 // Pick is the instance for one call. The call counts as open until Done or Discard; only the first of them counts.
 type Pick struct {
@@ -176,20 +231,42 @@ type Pick struct {
 	host     *host
 	instance *Instance
 	begun    time.Time
-	ended    sync.Once
+	latency  atomic.Int64
+	hasEnded atomic.Bool
 }
 
 // Instance returns the picked instance.
-func (p *Pick) Instance() Instance { return p.instance.clone() }
+func (p *Pick) Instance() Instance {
+	if p.isZero() {
+		return Instance{}
+	}
+	return p.instance.clone()
+}
 
 // Addr returns the host:port of the instance.
-func (p *Pick) Addr() string { return p.instance.Addr() }
+func (p *Pick) Addr() string {
+	if p.isZero() {
+		return ""
+	}
+	return p.instance.Addr()
+}
 
-// Done reports the result of the call. Pass nil unless the instance is at fault, because failures exclude it.
+// Responded marks the start of a long response. The instance's latency ends here, but the call stays open.
+func (p *Pick) Responded() {
+	if !p.isZero() {
+		p.latency.CompareAndSwap(0, int64(time.Since(p.begun)))
+	}
+}
+
+// Done reports the result of the call. Pass nil unless the instance is at fault, because failures exclude it. An
+// exclusion is logged with the last failure.
 func (p *Pick) Done(failure error) {
+	p.Responded()
 	p.end(func() {
-		now := time.Now()
-		p.balancer.picker.record(p.host, failure == nil, now.Sub(p.begun), now)
+		if failure != nil {
+			p.host.lastFailure = failure
+		}
+		p.balancer.picker.record(p.host, failure == nil, time.Duration(p.latency.Load()), time.Now())
 	})
 }
 
@@ -197,10 +274,24 @@ func (p *Pick) Done(failure error) {
 func (p *Pick) Discard() { p.end(func() {}) }
 
 func (p *Pick) end(record func()) {
-	p.ended.Do(func() {
-		p.balancer.mutex.Lock()
-		defer p.balancer.mutex.Unlock()
-		p.host.openCalls--
-		record()
-	})
+	if p.isZero() || p.hasEnded.Swap(true) {
+		return
+	}
+
+	b := p.balancer
+	b.mutex.Lock()
+	p.host.openCalls--
+	record()
+	exclusions := b.picker.exclusions
+	b.picker.exclusions = nil
+	b.mutex.Unlock()
+
+	for _, excluded := range exclusions {
+		b.store.Logger().Warn("instance excluded from the balancing",
+			"service", b.service, "id", excluded.instance.ID, "address", excluded.instance.Addr(),
+			"duration", excluded.duration, "reason", excluded.reason,
+			"error", fmt.Sprintf("%.*v", failureCharsMax, excluded.lastFailure))
+	}
 }
+
+func (p *Pick) isZero() bool { return p == nil || p.balancer == nil }

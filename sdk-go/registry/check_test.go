@@ -6,6 +6,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/folkmoot/folkmoot/sdk-go/internal/store"
 )
 
 func TestR3_HealthChangesAfterThreeFailedOrTwoPassedChecks(t *testing.T) {
@@ -18,7 +20,7 @@ func TestR3_HealthChangesAfterThreeFailedOrTwoPassedChecks(t *testing.T) {
 			return byLetter[results[time.Since(begun)/(5*time.Second)]], ""
 		}
 
-		registration := &Registration{changed: make(chan struct{})}
+		registration := &Registration{store: new(store.Store), changed: make(chan struct{})}
 		expect(t, registration.SetHealth(Up, ""), nil)
 		k := &keeper{Registration: registration, settings: &settings{checker: &checker{check: check}}}
 		go k.runChecks(t.Context())

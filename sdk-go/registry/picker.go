@@ -41,6 +41,8 @@ type picker struct {
 	// hosts are sorted by id, so that a round does not depend on the order of the registrations.
 	hosts     []*host
 	windowEnd time.Time
+	// exclusions wait for the balancer, which logs them outside of its lock.
+	exclusions []exclusion
 }
 
 func (p *picker) find(id string) (index int, exists bool) {

@@ -119,13 +119,13 @@ func TestLB7_FiveFailuresEjectOneInstanceForLongerEachTime(t *testing.T) {
 			expect(t, p.hosts[0].isEjected(now), false)
 			p.record(p.hosts[0], false, 0, now)
 		}
-		p.eject(p.hosts[1], now)
+		p.eject(p.hosts[1], "test", now)
 
 		now = now.Add(min(time.Duration(round)*30*time.Second, 5*time.Minute))
 		expect(t, picks(p, 2, now.Add(-time.Second)), "bb")
 	}
 
-	p.eject(p.hosts[0], now)
+	p.eject(p.hosts[0], "test", now)
 	p.put(Instance{ID: "a", Weight: 1, Health: Up, Incarnation: "restarted"})
 	expect(t, picks(p, 2, now), "ab")
 }

@@ -49,6 +49,10 @@ type Registration struct {
 	changed chan struct{}
 }
 
+var errNoRegistration = invalid("registration is missing, create one with Registry.Register")
+
+func (r *Registration) isZero() bool { return r == nil || r.store == nil }
+
 // crash is the cause with which Fail stops a registration.
 type crash struct{ report }
 
@@ -115,13 +119,21 @@ func (r Registry) settingsOf(service, addr string, options []Option) (*settings,
 }
 
 // ID returns the id within the service.
-func (r *Registration) ID() string { return r.id }
+func (r *Registration) ID() string {
+	if r.isZero() {
+		return ""
+	}
+	return r.id
+}
 
 // SetHealth sets the health, which is then written in the background. It fails only for an unknown health.
 //
 // Every reader of the service sees the reason, so it must not contain a secret. It is cut to one line of 120 bytes.
 // While the health stays the same, a new reason is written at most once a minute.
 func (r *Registration) SetHealth(health Health, reason string) error {
+	if r.isZero() {
+		return errNoRegistration
+	}
 	if err := health.check(); err != nil {
 		return err
 	}
@@ -139,7 +151,7 @@ func (r *Registration) setByProcess(wanted report) {
 // Events yields the events until ctx or the registration ends. Each event goes to one reader, and up to 64 wait for it.
 func (r *Registration) Events(ctx context.Context) iter.Seq[RegistrationEvent] {
 	return func(yield func(RegistrationEvent) bool) {
-		for store.ContextError(ctx) == nil {
+		for !r.isZero() && store.ContextError(ctx) == nil {
 			select {
 			case event, isOpen := <-r.events:
 				if !isOpen || !yield(event) {
@@ -158,6 +170,9 @@ func (r *Registration) Events(ctx context.Context) iter.Seq[RegistrationEvent] {
 // It first waits up to grace for the store's confirmation, so it takes at most twice that time. It fails only if ctx
 // ends, and the instance then stays draining. Do not pass the context that the signal to stop has cancelled.
 func (r *Registration) Drain(ctx context.Context, grace time.Duration) error {
+	if r.isZero() {
+		return errNoRegistration
+	}
 	if ctx == nil {
 		return store.ErrNoContext
 	}
@@ -204,6 +219,9 @@ func (r *Registration) Fail(ctx context.Context, reason string) error {
 }
 
 func (r *Registration) end(ctx context.Context, cause error) error {
+	if r.isZero() {
+		return errNoRegistration
+	}
 	if ctx == nil {
 		return store.ErrNoContext
 	}

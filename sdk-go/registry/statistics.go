@@ -44,11 +44,20 @@ type host struct {
 	latencySeconds float64
 	lastCall       time.Time
 	failuresInRow  int
+	lastFailure    error
 
 	ejection        time.Duration
 	ejectedUntil    time.Time
 	windowCalls     int
 	windowSuccesses int
+}
+
+// exclusion describes an ejection for the log.
+type exclusion struct {
+	instance    *Instance
+	duration    time.Duration
+	reason      string
+	lastFailure error
 }
 
 func (h *host) isEjected(now time.Time) bool { return now.Before(h.ejectedUntil) }
@@ -84,7 +93,7 @@ func (p *picker) record(h *host, succeeded bool, latency time.Duration, now time
 	h.lastCall = now
 
 	if h.failuresInRow >= failuresMax {
-		p.eject(h, now)
+		p.eject(h, "five failures in a row", now)
 	}
 	if !now.Before(p.windowEnd) {
 		p.ejectOutliers(now)
@@ -93,7 +102,7 @@ func (p *picker) record(h *host, succeeded bool, latency time.Duration, now time
 }
 
 // eject takes an instance out of the balancing, for longer each time, unless too many are out.
-func (p *picker) eject(h *host, now time.Time) {
+func (p *picker) eject(h *host, reason string, now time.Time) {
 	ejected := where(p.hosts, func(other *host) bool { return other.isEjected(now) })
 	ejectedMax := max(1, len(p.hosts)/instancesPerEjection)
 	if h.isEjected(now) || len(ejected) >= ejectedMax || len(p.hosts) == 1 {
@@ -103,6 +112,7 @@ func (p *picker) eject(h *host, now time.Time) {
 	h.failuresInRow = 0
 	h.ejection = min(h.ejection+ejectionStep, ejectionMax)
 	h.ejectedUntil = now.Add(h.ejection)
+	p.exclusions = append(p.exclusions, exclusion{h.instance, h.ejection, reason, h.lastFailure})
 }
 
 func (p *picker) ejectOutliers(now time.Time) {
@@ -125,7 +135,7 @@ func (p *picker) ejectOutliers(now time.Time) {
 	rateMin := mean - outlierDeviations*math.Sqrt(squares/float64(len(busy)))
 	for _, h := range busy {
 		if h.successRate() < rateMin {
-			p.eject(h, now)
+			p.eject(h, "far fewer successes than the other instances", now)
 		}
 	}
 }

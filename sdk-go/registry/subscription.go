@@ -74,17 +74,23 @@ func (r Registry) subscribe(ctx context.Context, keys store.Keys) (*Subscription
 	if err != nil {
 		return nil, err
 	}
+	return r.follow(view), nil
+}
 
+func (r Registry) follow(view *store.View) *Subscription {
 	s := &Subscription{registry: r, view: view, known: map[string]*Instance{}}
 	s.life, s.end = context.WithCancelCause(r.store.Context())
 	s.apply(store.ViewEvent{Put: view.Values()})
-	return s, nil
+	return s
 }
 
 // Next waits for the next event. If ctx ends first, no event is lost.
 //
 // [folkmoot.ErrClosed] is final. After another error, such as a revoked permission, pause and call Next again.
 func (s *Subscription) Next(ctx context.Context) (Event, error) {
+	if s.isZero() {
+		return Event{}, invalid("subscription is missing, create one with Registry.Subscribe")
+	}
 	for store.ContextError(ctx) == nil {
 		event, ready, err := s.poll()
 		if ready == nil {
@@ -159,6 +165,9 @@ func (s *Subscription) apply(change store.ViewEvent) Event {
 
 // Instances returns the instances as far as [Subscription.Next] has followed them, sorted by key.
 func (s *Subscription) Instances() []Instance {
+	if s.isZero() {
+		return nil
+	}
 	s.mutex.Lock()
 	defer s.mutex.Unlock()
 	return s.instances()
@@ -174,6 +183,9 @@ func (s *Subscription) instances() []Instance {
 
 // Skipped returns how many records were left out, because they were invalid or beyond the limits.
 func (s *Subscription) Skipped() uint64 {
+	if s.isZero() {
+		return 0
+	}
 	s.mutex.Lock()
 	defer s.mutex.Unlock()
 	return s.view.Skipped()
@@ -181,8 +193,13 @@ func (s *Subscription) Skipped() uint64 {
 
 // Close ends the subscription. A waiting Next returns [folkmoot.ErrClosed].
 func (s *Subscription) Close() {
+	if s.isZero() {
+		return
+	}
 	s.end(store.Errorf(store.Closed, "subscription is closed"))
 	s.mutex.Lock()
 	defer s.mutex.Unlock()
 	s.view.Close()
 }
+
+func (s *Subscription) isZero() bool { return s == nil || s.view == nil }

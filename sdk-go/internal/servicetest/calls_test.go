@@ -132,6 +132,26 @@ func TestC14_GRPCStartsWithoutTheStoreAndAvoidsADeadInstance(t *testing.T) {
 	f.awaitShares(call, map[string]int{"live": 20})
 }
 
+func TestC14_ALazyBalancerStartsWithoutTheStore(t *testing.T) {
+	f := newFixture(t)
+	f.register("a", refusingAddress)
+	lazy := registry.New(f.connect(folkmoot.WithLazyConnect(), folkmoot.WithRequestTimeout(time.Second/2)), namespace)
+
+	for name, want := range map[string]error{service: nil, "empty": folkmoot.ErrNoInstances} {
+		f.store.Stop()
+		balancer, err := lazy.Balancer(f.ctx, name, registry.RoundRobin)
+		f.ok(err)
+		_, err = balancer.Pick(f.ctx)
+		f.failsWith(err, folkmoot.ErrUnavailable)
+
+		f.store.Start()
+		f.await("the first read", func() bool {
+			_, err := balancer.Pick(f.ctx)
+			return errors.Is(err, want)
+		})
+	}
+}
+
 func TestGRPCReportsBadInputAndAppliesTheServiceConfig(t *testing.T) {
 	f := newFixture(t)
 	f.start(byGRPC, "a", respond("a"))

@@ -76,10 +76,23 @@ func (s *Store) OpenView(ctx context.Context, keys Keys, selection *Selection) (
 		return nil, err
 	}
 
-	v := &View{store: s, keys: keys, ready: make(chan struct{}, 1)}
-	v.ctx, v.cancel = context.WithCancelCause(s.ctx)
+	v := s.newView(keys)
 	v.follow(epoch, content, time.Since(start))
 	return v, nil
+}
+
+// UnreadView returns an empty, stale view. It reads its range as soon as the store responds.
+func (s *Store) UnreadView(keys Keys, selection *Selection) *View {
+	v := s.newView(keys)
+	v.table = newTable(selection, s.ViewBytesMax(), s.Logger())
+	v.isStale = true
+	return v
+}
+
+func (s *Store) newView(keys Keys) *View {
+	v := &View{store: s, keys: keys, ready: make(chan struct{}, 1)}
+	v.ctx, v.cancel = context.WithCancelCause(s.ctx)
+	return v
 }
 
 // Revision returns the revision of the keys.

@@ -1,0 +1,218 @@
+package httptransport
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"net/http/httptrace"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/folkmoot/folkmoot/sdk-go/registry"
+)
+
+// exchange is one attempt, from the request to the end of the response's body. It judges the instance (LB-6).
+type exchange struct {
+	ctx   context.Context
+	pick  *registry.Pick
+	begun time.Time
+
+	// isAtInstance is false while the base transport checks and encodes the headers of the request.
+	isAtInstance atomic.Bool
+	// upload is nil for a request without a body.
+	upload atomic.Pointer[upload]
+	// waited is the time for which the caller has waited for the response, or for the next part of a stream.
+	waited time.Duration
+}
+
+// send makes one attempt. It changes the request.
+func send(base http.RoundTripper, request *http.Request, pick *registry.Pick) (*http.Response, error) {
+	if request.Host == "" {
+		request.Host = request.URL.Host
+	}
+	request.URL.Host = pick.Addr()
+
+	e := &exchange{ctx: request.Context(), pick: pick, begun: time.Now()}
+	response, err := base.RoundTrip(e.observe(request))
+	e.waited = time.Since(e.begun)
+	if err == nil && response == nil {
+		err = errors.New("base transport returned neither a response nor an error")
+	}
+	if err != nil {
+		e.fail(err)
+		return nil, err
+	}
+
+	e.isAtInstance.Store(true)
+	pick.Responded()
+	isEmpty := response.Body == nil || response.ContentLength == 0 || request.Method == http.MethodHead
+	switch {
+	case response.StatusCode >= http.StatusInternalServerError:
+		e.fail(fmt.Errorf("instance responded with a server error status=%d", response.StatusCode))
+	// After an upgrade, the body is the connection of another protocol, and must stay writable.
+	case isEmpty || response.StatusCode == http.StatusSwitchingProtocols:
+		pick.Done(nil)
+	default:
+		response.Body = &download{
+			ReadCloser: response.Body,
+			exchange:   e,
+			isStream:   response.ContentLength < 0,
+			mayBeQuiet: strings.HasPrefix(response.Header.Get("Content-Type"), "text/event-stream"),
+		}
+	}
+	return response, nil
+}
+
+// observe returns a request that records its progress in the exchange.
+func (e *exchange) observe(request *http.Request) *http.Request {
+	observed := request.WithContext(httptrace.WithClientTrace(e.ctx, &httptrace.ClientTrace{
+		GetConn:      func(string) { e.isAtInstance.Store(true) },
+		GotConn:      func(httptrace.GotConnInfo) { e.isAtInstance.Store(false) },
+		WroteHeaders: func() { e.isAtInstance.Store(true) },
+	}))
+	if !hasBody(request) {
+		return observed
+	}
+
+	observeBody := func(body io.ReadCloser, err error) (io.ReadCloser, error) {
+		wrapped := &upload{ReadCloser: body, declaredBytes: request.ContentLength, isBroken: err != nil}
+		e.upload.Store(wrapped)
+		return wrapped, err
+	}
+	observed.Body, _ = observeBody(request.Body, nil)
+	if request.GetBody != nil {
+		observed.GetBody = func() (io.ReadCloser, error) { return observeBody(request.GetBody()) }
+	}
+	return observed
+}
+
+// fail ends an exchange that has no good response.
+func (e *exchange) fail(err error) {
+	if e.isCausedByInstance(err) {
+		e.pick.Done(err)
+	} else {
+		e.pick.Discard()
+	}
+}
+
+func (e *exchange) isCausedByInstance(err error) bool {
+	uploadTime, isUploadBroken := e.upload.Load().state()
+	deadline, hasDeadline := e.ctx.Deadline()
+	switch {
+	case isUploadBroken:
+		return false
+	// The clock decides, because the timeout of an http.Client can end a request just before its context.
+	case hasDeadline && !time.Now().Before(deadline):
+		// A timeout belongs to the side that has used most of the time.
+		allowed := deadline.Sub(e.begun)
+		return allowed > 0 && e.waited-uploadTime > allowed/2
+	case e.ctx.Err() != nil:
+		return false
+	}
+
+	_, isNetworkError := errors.AsType[*net.OpError](err)
+	return e.isAtInstance.Load() || isNetworkError || errors.Is(err, io.EOF)
+}
+
+// upload is the body of a request. The base transport reads it in another goroutine.
+type upload struct {
+	io.ReadCloser
+	// declaredBytes is 0 or less if the length is unknown.
+	declaredBytes int64
+
+	mutex     sync.Mutex
+	readBytes int64
+	readTime  time.Duration
+	// readingSince is zero between reads.
+	readingSince time.Time
+	isBroken     bool
+	isClosed     bool
+}
+
+func (u *upload) Read(buffer []byte) (int, error) {
+	u.mutex.Lock()
+	u.readingSince = time.Now()
+	u.mutex.Unlock()
+
+	count, err := u.ReadCloser.Read(buffer)
+
+	u.mutex.Lock()
+	defer u.mutex.Unlock()
+	u.readTime += time.Since(u.readingSince)
+	u.readingSince = time.Time{}
+	u.readBytes += int64(count)
+
+	isTooLong := u.declaredBytes > 0 && u.readBytes > u.declaredBytes
+	isComplete := err == io.EOF && u.readBytes >= u.declaredBytes
+	// The base transport closes the body when the instance fails, which interrupts a read.
+	if isTooLong || (err != nil && !isComplete && !u.isClosed) {
+		u.isBroken = true
+	}
+	return count, err
+}
+
+func (u *upload) Close() error {
+	u.mutex.Lock()
+	wasClosed := u.isClosed
+	u.isClosed = true
+	u.mutex.Unlock()
+
+	err := u.ReadCloser.Close()
+
+	u.mutex.Lock()
+	defer u.mutex.Unlock()
+	u.isBroken = u.isBroken || (err != nil && !wasClosed)
+	return err
+}
+
+// state returns the time that the caller has taken to produce the body, and whether the body has failed.
+func (u *upload) state() (readTime time.Duration, isBroken bool) {
+	if u == nil {
+		return 0, false
+	}
+	u.mutex.Lock()
+	defer u.mutex.Unlock()
+	if u.readingSince.IsZero() {
+		return u.readTime, u.isBroken
+	}
+	return u.readTime + time.Since(u.readingSince), u.isBroken
+}
+
+// download is the body of a good response. If the caller ends it early, the exchange is a success. Otherwise rare
+// failures would add up to five in a row for a caller that never reads to the end.
+type download struct {
+	io.ReadCloser
+	*exchange
+	isStream bool
+	// mayBeQuiet is set if silence is no stall.
+	mayBeQuiet bool
+}
+
+func (d *download) Read(buffer []byte) (int, error) {
+	begun := time.Now()
+	count, err := d.ReadCloser.Read(buffer)
+	d.waited += time.Since(begun)
+	if d.mayBeQuiet || (d.isStream && count > 0 && err == nil) {
+		d.waited = 0
+	}
+
+	switch {
+	case err == nil:
+	case err != io.EOF && d.isCausedByInstance(err):
+		d.pick.Done(fmt.Errorf("body of the response is incomplete: %w", err))
+	default:
+		d.pick.Done(nil)
+	}
+	return count, err
+}
+
+func (d *download) Close() error {
+	// The result comes first, because the close makes a concurrent read fail.
+	d.pick.Done(nil)
+	return d.ReadCloser.Close()
+}
