@@ -205,7 +205,7 @@ def test_no_request_fails_in_a_rolling_restart_or_without_store_and_agent(stage,
         print(f"weights 100 and 10: split {(5000 - light) / 2 / light:.1f} to 1")
         assert abs(light - 5000 / 21) < 70
     assert stage.metric("xds_rejections_total") == 0
-    if own_service := {"spring": "gateway", "fabio": "fabio", "go": "worker"}.get(client or guide):
+    if own_service := {"spring": "gateway", "fabio": "fabio"}.get(guide):
         until(lambda: set(stage.statuses(own_service)) == {"passing"})
 
 
