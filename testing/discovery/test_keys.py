@@ -156,6 +156,17 @@ def test_the_end_of_a_session_deletes_no_later_value_and_always_starts_the_delay
         assert put(stage, f"{key}?acquire={successor}").body is False, key
 
 
+def test_an_ended_session_guards_no_deletion_in_a_full_store(stage):
+    stage.start_agent(*WRITES)
+    holder = hold(stage, "lock")
+    member = stage.store.call("maintenance/status")["header"]["member_id"]
+    stage.store.call("maintenance/alarm", action="ACTIVATE", alarm="NOSPACE", memberID=member)
+    assert stage.api(f"/v1/session/destroy/{holder}", "").body is True
+
+    guard = {"Verb": "check-session", "Key": "lock", "Session": holder}
+    assert txn(stage, guard, {"Verb": "delete", "Key": "data"}).status == 409
+
+
 def test_a_repeated_heartbeat_waits_for_the_write_of_the_first(stage):
     relay = Relay(stage)
     stage.start_agent()

@@ -231,7 +231,9 @@ impl Evaluation<'_> {
                 self.report_without_value(name, old);
             }
             Verb::CheckSession => {
-                require(exists && is_holder, Refusal::NotHeld)?;
+                // In a full store, the lock of an ended session can stay.
+                let has_ended = old.holder().is_some_and(|id| self.snapshot.session(id).is_none());
+                require(exists && is_holder && !has_ended, Refusal::NotHeld)?;
                 self.report_without_value(name, old);
             }
             Verb::CheckNotExists => require(!exists, Refusal::Exists)?,
