@@ -13,7 +13,7 @@
 //     tag config:"required", the release is rejected instead.
 //   - The field selects the reading of an unquoted value: 0123 is "0123" for a string, and 123 for an int.
 //   - A [time.Duration] takes a text with a unit, such as 1m30s. A []byte takes Base64.
-//   - A type with UnmarshalJSON or UnmarshalText parses its own value.
+//   - A type with UnmarshalJSON or UnmarshalText parses its own value, which replaces its whole default.
 //   - In a field of the type any, a number is an [encoding/json.Number].
 //   - A map is merged into its default, and a list replaces its default.
 //
@@ -21,7 +21,11 @@
 //
 // # Secrets
 //
-// The reader decrypts secrets with the key of [WithAgeKeyFile], and caches only their ciphertexts. In the errors of
-// types, validators and callbacks, it replaces the values of the configuration by ***. It therefore does not wrap
-// those errors.
+// The reader decrypts secrets with the key of [WithAgeKeyFile], and caches only their ciphertexts. Once it has read an
+// encrypted secret, it withholds the messages of types, validators and callbacks from its errors, logs and reports. It
+// shows only the step that has failed and the type of the error, so log the details in your function.
+//
+// Without encrypted secrets, it shows those messages, with *** for the values of the new and the previous
+// configuration. This mask misses older values, parts below six bytes, and encodings such as Base64 or %x.
+// The reader never wraps those errors.
 package config

@@ -64,7 +64,7 @@ func fieldsOf(outer reflect.Type) []field {
 	return fields
 }
 
-// checkTags rejects an unknown tag config in any field that a configuration can reach.
+// checkTags rejects a tag config that would have no effect, in any struct that a configuration can reach.
 func checkTags(model reflect.Type, visited map[reflect.Type]bool) error {
 	if visited[model] || parsesItself(model) {
 		return nil
@@ -75,15 +75,37 @@ func checkTags(model reflect.Type, visited map[reflect.Type]bool) error {
 	case reflect.Pointer, reflect.Slice, reflect.Array, reflect.Map:
 		return checkTags(model.Elem(), visited)
 	case reflect.Struct:
-		for _, field := range fieldsOf(model) {
-			declared := model.FieldByIndex(field.index)
-			if tag := declared.Tag.Get("config"); tag != "" && !field.isRequired {
-				return store.Invalid(`unknown tag config, write config:"required" or remove it field=%q tag=%q`, declared.Name, tag)
-			}
-			if err := checkTags(declared.Type, visited); err != nil {
+		for declared := range model.Fields() {
+			if err := checkField(declared, visited); err != nil {
 				return err
 			}
 		}
+	}
+	return nil
+}
+
+func checkField(declared reflect.StructField, visited map[reflect.Type]bool) error {
+	inner := declared.Type
+	isPointer := inner.Kind() == reflect.Pointer
+	if isPointer {
+		inner = inner.Elem()
+	}
+	jsonTag := declared.Tag.Get("json")
+	tagName, _, _ := strings.Cut(jsonTag, ",")
+	isInlined := declared.Anonymous && tagName == "" && inner.Kind() == reflect.Struct
+	takesValue := declared.IsExported() && jsonTag != "-" && !isInlined
+
+	switch tag := declared.Tag.Get("config"); {
+	case tag != "" && tag != "required":
+		return store.Invalid(`unknown tag config, write config:"required" or remove it field=%q tag=%q`, declared.Name, tag)
+	case tag != "" && !takesValue:
+		return store.Invalid("embedded, unexported or skipped field cannot be required, remove its tag config field=%q",
+			declared.Name)
+	case isInlined && isPointer && !declared.IsExported():
+		return store.Invalid("embedded pointer to an unexported struct cannot be set, embed the struct itself field=%q",
+			declared.Name)
+	case isInlined || takesValue:
+		return checkTags(inner, visited)
 	}
 	return nil
 }

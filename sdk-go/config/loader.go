@@ -46,6 +46,7 @@ type loader[T any] struct {
 	validate   hook[T]
 	apply      hook[T]
 	validators chan struct{}
+	censor     censor
 }
 
 func newLoader[T any](s *settings) (l *loader[T], err error) {
@@ -79,6 +80,9 @@ func (l *loader[T]) load(ctx context.Context, stored content, source Source, old
 	}
 	l.warnOfEmptyNamespaces(stored.layers, old.layers)
 
+	if stored.layers.mayHaveCiphertext() {
+		l.censor.hasSeenSecret.Store(true)
+	}
 	var decrypted []items.Layer
 	for _, namespace := range l.namespaces {
 		values, err := decryptItems(stored.layers[namespace], l.keyFile)
@@ -96,7 +100,7 @@ func (l *loader[T]) load(ctx context.Context, stored content, source Source, old
 		return nil, stored.fault(store.InvalidConfig, namespace, err.Error())
 	}
 
-	value, unused, err := convert(l.base, tree, alternative)
+	value, unused, err := convert(l.base, tree, alternative, &l.censor)
 	if err != nil {
 		return nil, stored.fault(store.InvalidConfig, l.name, err.Error())
 	}
@@ -105,9 +109,8 @@ func (l *loader[T]) load(ctx context.Context, stored content, source Source, old
 			"unused", strings.Join(unused, ","))
 	}
 
-	if err := l.runValidator(ctx, old.value, value); err != nil {
-		reason := redact(err.Error(), tree, alternative, old.tree)
-		return nil, stored.fault(store.Rejected, l.name, "configuration rejected by the validator: "+reason)
+	if err := l.runValidator(ctx, old.value, value, tree, alternative, old.tree); err != nil {
+		return nil, stored.fault(store.Rejected, l.name, "configuration rejected by the validator: "+err.Error())
 	}
 	return &candidate[T]{&parsed[T]{value, tree, source}, stored}, nil
 }
@@ -124,7 +127,8 @@ func messageOf(err error) string {
 	return err.Error()
 }
 
-func (l *loader[T]) runValidator(ctx context.Context, old, next *T) error {
+// runValidator returns an error without the values of the trees.
+func (l *loader[T]) runValidator(ctx context.Context, old, next *T, trees ...any) error {
 	if l.validate == nil {
 		return nil
 	}
@@ -144,6 +148,9 @@ func (l *loader[T]) runValidator(ctx context.Context, old, next *T) error {
 
 	select {
 	case err := <-verdict:
+		if err != nil {
+			err = errors.New(l.censor.reason(err, trees...))
+		}
 		return cmp.Or(context.Cause(ctx), err)
 	case <-ctx.Done():
 		return context.Cause(ctx)

@@ -56,6 +56,7 @@ func (n node) element(index int) node {
 // The converter copies each map and pointer before it writes to it, because all configurations share the defaults.
 type converter struct {
 	root   node
+	censor *censor
 	fields map[reflect.Type][]field
 	faults []string
 	unused []string
@@ -63,8 +64,8 @@ type converter struct {
 
 // convert returns the defaults with the values of the tree, and the paths for which the type has no field. It leaves
 // the selected readings in the tree.
-func convert[T any](defaults T, tree, alternative map[string]any) (*T, []string, error) {
-	c := converter{root: node{value: tree, alternative: alternative}, fields: map[reflect.Type][]field{}}
+func convert[T any](defaults T, tree, alternative map[string]any, censor *censor) (*T, []string, error) {
+	c := converter{root: node{value: tree, alternative: alternative}, censor: censor, fields: map[reflect.Type][]field{}}
 	c.fill(reflect.ValueOf(&defaults).Elem(), c.root)
 	if len(c.faults) > 0 {
 		return nil, nil, errors.New("configuration does not fit its type: " + strings.Join(c.faults, "; "))
@@ -96,7 +97,7 @@ func (c *converter) fill(target reflect.Value, from node) {
 		c.fillTime(target, from)
 	case parsesItself(target.Type()):
 		if err := eitherReading(unmarshal, target, from); err != nil {
-			c.fault(from, redact(err.Error(), c.root.value, c.root.alternative))
+			c.fault(from, c.censor.reason(err, c.root.value, c.root.alternative))
 		}
 	case kind == reflect.Interface && target.NumMethod() == 0:
 		c.fillAny(target, from)
@@ -321,12 +322,14 @@ func unmarshal(target reflect.Value, value any) error {
 	})
 }
 
+var errPanic = errors.New("panic")
+
 // withoutPanic runs the caller's code. A panic becomes an error, because one release would end all readers at once.
 func withoutPanic(call func() error) error {
 	return store.WithoutGoexit(func() (err error) {
 		defer func() {
 			if cause := recover(); cause != nil {
-				err = fmt.Errorf("panic: %v", cause)
+				err = fmt.Errorf("%w: %v", errPanic, cause)
 			}
 		}()
 		return call()

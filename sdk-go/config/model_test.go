@@ -7,6 +7,7 @@ import (
 	"math/rand/v2"
 	"net/netip"
 	"net/url"
+	"reflect"
 	"runtime"
 	"strconv"
 	"strings"
@@ -39,7 +40,7 @@ type model struct {
 func convertYAML[T any](t *testing.T, defaults T, text string) (*T, []string, error) {
 	tree, alternative, err := items.Trees([]items.Layer{{Items: map[string][]byte{"_.yaml": []byte(text)}}}, nil)
 	must(t, err)
-	return convert(defaults, tree, alternative)
+	return convert(defaults, tree, alternative, new(censor))
 }
 
 func TestCF11_CF12_FieldsSelectTheirReadingAndDefaultsStayUntouched(t *testing.T) {
@@ -160,11 +161,28 @@ func TestAMisspeltTagIsRefusedAtAnyDepth(t *testing.T) {
 	contains(t, fmt.Sprint(err), `field="Host" tag="requird"`)
 }
 
+func TestAFieldThatCannotWorkAsDeclaredIsRefused(t *testing.T) {
+	for name, value := range map[string]any{
+		"shop": struct{ *shop }{},
+		"Common": struct {
+			Common `config:"required"`
+		}{},
+		"hidden": struct {
+			hidden int `config:"required"`
+		}{},
+		"Skipped": struct {
+			Skipped int `json:"-" config:"required"`
+		}{},
+	} {
+		contains(t, fmt.Sprint(checkTags(reflect.TypeOf(value), map[reflect.Type]bool{})), fmt.Sprintf("field=%q", name))
+	}
+}
+
 func TestEachSpellingOfAnInstantInTOMLFitsATime(t *testing.T) {
 	for _, text := range []string{"2020-01-01T10:00:00Z", "2020-01-01 11:00:00+01:00", "2020-01-01t10:00:00z"} {
 		tree, alternative, err := items.Trees([]items.Layer{{Items: map[string][]byte{"_.toml": []byte("at=" + text)}}}, nil)
 		must(t, err)
-		value, _, err := convert(struct{ At time.Time }{}, tree, alternative)
+		value, _, err := convert(struct{ At time.Time }{}, tree, alternative, new(censor))
 		must(t, err)
 		equal(t, value.At.UTC().Format(time.DateTime), "2020-01-01 10:00:00")
 	}

@@ -142,10 +142,22 @@ func TestCF24_ASecretWaitsForItsKeyAndIsInNoCacheLogOrReport(t *testing.T) {
 	w.awaitReport("a", phaseSettled, 3)
 	equal(t, reader.Current().Password, secret)
 
-	contains(t, w.refused("config set shop size 13 --wait"), "Password:***")
+	contains(t, w.refused("config set shop size 13 --wait"), "change callback: message withheld")
 	cache := diskCache{dir: dir, namespaces: []string{"shop"}}
 	contains(t, cache.read().layers["shop"]["password"], ciphertextMark)
 	lacks(t, readOnlyMatch(t, dir+"/*/shop.json")+w.logged()+w.run("get config/shop/readers/ --prefix"), "canary")
+
+	_, err := w.tryWatch("b", WithAgeKeyFile(key), WithValidator(func(context.Context, *shop, *shop) error { panic(secret) }))
+	failsWith(t, err, folkmoot.ErrRejected, "validator: panic: message withheld")
+	_, err = Watch[struct{ Password net.IP }](t.Context(), w.client, "shop", WithAgeKeyFile(key))
+	failsWith(t, err, folkmoot.ErrInvalidConfig, "message withheld")
+
+	// The program may still hold a secret that no recent release has.
+	w.run("config set shop size 1 --wait")
+	w.run("config delete shop password --wait")
+	w.run("config set shop size 2 --wait")
+	contains(t, w.refused("config set shop size 13 --wait"), "message withheld")
+	lacks(t, w.logged()+w.run("get config/shop/readers/ --prefix"), "pool refuses")
 }
 
 func TestCF24_NoReaderStartsWithAPurgedSecret(t *testing.T) {

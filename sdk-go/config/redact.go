@@ -3,12 +3,14 @@ package config
 import (
 	"encoding/base64"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"net/url"
 	"regexp"
 	"slices"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"unicode/utf8"
 )
 
@@ -24,6 +26,25 @@ var (
 	escapedWord   = regexp.MustCompile(`[^ ]*(\\[ux0-7]|%[0-9a-f])[^ ]*`)
 	percentEscape = regexp.MustCompile(`%[0-9a-fA-F]{2}`)
 )
+
+// censor turns the errors of the program's types, validator and callback into reasons for reports, logs and the cache.
+type censor struct {
+	// hasSeenSecret is never reset, because the program may keep a secret that a release has replaced.
+	hasSeenSecret atomic.Bool
+}
+
+// reason withholds the whole message once there was a secret, because no mask finds every encoding of one (CF-24).
+func (c *censor) reason(err error, trees ...any) string {
+	const withheld = "message withheld because it may contain a secret"
+	switch {
+	case !c.hasSeenSecret.Load():
+		return redact(err.Error(), trees...)
+	case errors.Is(err, errPanic):
+		return "panic: " + withheld + ", recover and log it in the program"
+	default:
+		return fmt.Sprintf("%s, log it in the program type=%T", withheld, err)
+	}
+}
 
 // redact replaces each text and number of the trees in a message, and each word with a part of one, by *** (C-11).
 func redact(message string, trees ...any) string {

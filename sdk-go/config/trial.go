@@ -52,7 +52,7 @@ func (d *delivery[T]) startCallback() {
 	d.tasks.start(func(ctx context.Context) {
 		err := withoutPanic(func() error { return d.apply(ctx, old.value, next.value) })
 		if err != nil {
-			err = errors.New(redact(err.Error(), old.tree, next.tree, lastGood.tree))
+			err = errors.New(d.censor.reason(err, old.tree, next.tree, lastGood.tree))
 		}
 		outcome <- err
 	})
