@@ -16,6 +16,15 @@ import (
 	"github.com/folkmoot/folkmoot/sdk-go/registry"
 )
 
+const (
+	// callerDelayMin is the least delay for which a server plausibly cuts off a caller.
+	callerDelayMin = 100 * time.Millisecond
+	// stallFactor is the ratio of a stall to the longest earlier pause of a stream.
+	stallFactor = 2
+)
+
+var errServer = errors.New("instance responded with a server error")
+
 // exchange is one attempt, from the request to the end of the response's body. It judges the instance (LB-6).
 type exchange struct {
 	ctx   context.Context
@@ -26,7 +35,7 @@ type exchange struct {
 	isAtInstance atomic.Bool
 	// upload is nil for a request without a body.
 	upload atomic.Pointer[upload]
-	// waited is the time for which the caller has waited for the response, or for the next part of a stream.
+	// waited is the time for which the caller has waited for the response, including the reads of its body.
 	waited time.Duration
 }
 
@@ -53,7 +62,7 @@ func send(base http.RoundTripper, request *http.Request, pick *registry.Pick) (*
 	isEmpty := response.Body == nil || response.ContentLength == 0 || request.Method == http.MethodHead
 	switch {
 	case response.StatusCode >= http.StatusInternalServerError:
-		e.fail(fmt.Errorf("instance responded with a server error status=%d", response.StatusCode))
+		e.fail(fmt.Errorf("%w status=%d", errServer, response.StatusCode))
 	// After an upgrade, the body is the connection of another protocol, and must stay writable.
 	case isEmpty || response.StatusCode == http.StatusSwitchingProtocols:
 		pick.Done(nil)
@@ -100,23 +109,34 @@ func (e *exchange) fail(err error) {
 	}
 }
 
+// isCausedByInstance attributes a timeout or a cut to the side for which the exchange has waited most of its time.
 func (e *exchange) isCausedByInstance(err error) bool {
 	uploadTime, isUploadBroken := e.upload.Load().state()
-	deadline, hasDeadline := e.ctx.Deadline()
+	instanceTime := e.waited - uploadTime
+	callerTime := time.Since(e.begun) - instanceTime
+	isCallerSlower := callerTime >= instanceTime
+
 	switch {
-	case isUploadBroken:
+	case isUploadBroken || e.isExpiredAt(e.begun):
 		return false
-	// The clock decides, because the timeout of an http.Client can end a request just before its context.
-	case hasDeadline && !time.Now().Before(deadline):
-		// A timeout belongs to the side that has used most of the time.
-		allowed := deadline.Sub(e.begun)
-		return allowed > 0 && e.waited-uploadTime > allowed/2
+	case e.isExpiredAt(time.Now()):
+		return !isCallerSlower
 	case e.ctx.Err() != nil:
+		return false
+	case errors.Is(err, errServer):
+		return true
+	case isCallerSlower && callerTime >= callerDelayMin:
 		return false
 	}
 
 	_, isNetworkError := errors.AsType[*net.OpError](err)
 	return e.isAtInstance.Load() || isNetworkError || errors.Is(err, io.EOF)
+}
+
+// isExpiredAt uses the clock, because the timeout of an http.Client can end a request just before its context.
+func (e *exchange) isExpiredAt(instant time.Time) bool {
+	deadline, hasDeadline := e.ctx.Deadline()
+	return hasDeadline && !instant.Before(deadline)
 }
 
 // upload is the body of a request. The base transport reads it in another goroutine.
@@ -190,19 +210,23 @@ type download struct {
 	*exchange
 	isStream bool
 	// mayBeQuiet is set if silence is no stall.
-	mayBeQuiet bool
+	mayBeQuiet   bool
+	longestPause time.Duration
 }
 
 func (d *download) Read(buffer []byte) (int, error) {
 	begun := time.Now()
 	count, err := d.ReadCloser.Read(buffer)
-	d.waited += time.Since(begun)
-	if d.mayBeQuiet || (d.isStream && count > 0 && err == nil) {
-		d.waited = 0
-	}
+	pause := time.Since(begun)
+	d.waited += pause
+	isLiveStream := d.mayBeQuiet || (d.isStream && pause <= stallFactor*d.longestPause)
+	d.longestPause = max(d.longestPause, pause)
 
 	switch {
 	case err == nil:
+	case isLiveStream && d.isExpiredAt(time.Now()):
+		// A deadline is the usual end of an endless response.
+		d.pick.Done(nil)
 	case err != io.EOF && d.isCausedByInstance(err):
 		d.pick.Done(fmt.Errorf("body of the response is incomplete: %w", err))
 	default:

@@ -10,6 +10,9 @@
 //
 // An instance has failed if it sends no response or a status from 500, or if it cuts or stalls the body. The caller's own
 // headers, body, slowness or cancellation do not count against it. A call is open until its body is read or closed.
+//
+// In a reverse proxy, give each request a deadline. The timeout of the proxy's own client arrives as a cancellation, so
+// it never excludes an instance that hangs.
 package httptransport
 
 import (

@@ -204,20 +204,59 @@ func TestLB6_ATimeoutCountsOnlyIfTheInstanceHasUsedTheTime(t *testing.T) {
 		{reader: time.Hour, length: 1000}:                                        0,
 	} {
 		client := f.httpClient(registry.RoundRobin, httptransport.WithBase(pauses))
-		synctest.Test(t, func(t *testing.T) {
-			for range callsToExclude {
-				ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-				request, _ := http.NewRequestWithContext(ctx, "POST", "http://greeter", slowBody{t.Context(), pauses.upload})
-				response, err := client.Do(request)
-				time.Sleep(pauses.reader)
-				bodyOf(response, err)
-				cancel()
-			}
-		})
+		callSlowly(t, client, pauses.upload, pauses.reader)
 		if got := log.take(); min(got, 1) != exclusions {
 			t.Errorf("%+v: got %d exclusions, want %d", pauses, got, exclusions)
 		}
 	}
+}
+
+// brokenExchange is a base transport whose response is a stream. After its parts, it is silent and then cut.
+type brokenExchange struct {
+	upload, headers, reader, silence time.Duration
+	parts                            int64
+}
+
+func (b brokenExchange) RoundTrip(request *http.Request) (*http.Response, error) {
+	request.Body.Read(make([]byte, 1))
+	time.Sleep(b.headers)
+	body := io.MultiReader(
+		io.LimitReader(slowBody{request.Context(), time.Second}, b.parts),
+		io.LimitReader(slowBody{request.Context(), b.silence}, 1),
+		iotest.ErrReader(io.ErrUnexpectedEOF))
+	return &http.Response{StatusCode: http.StatusOK, ContentLength: -1, Body: io.NopCloser(body)}, nil
+}
+
+func TestLB6_ACutOrALateStallBelongsToTheSlowerSide(t *testing.T) {
+	const long = 40 * time.Second
+	f := newFixture(t)
+	log := f.logExclusions(refusingAddress)
+
+	for pauses, exclusions := range map[brokenExchange]int{
+		{parts: 50, silence: time.Hour}:               1,
+		{headers: long, parts: 1, silence: time.Hour}: 1,
+		{reader: time.Second, parts: 5}:               1,
+		{reader: time.Millisecond}:                    1,
+		{reader: long, parts: 5}:                      0,
+		{upload: long}:                                0,
+	} {
+		callSlowly(t, f.httpClient(registry.RoundRobin, httptransport.WithBase(pauses)), pauses.upload, pauses.reader)
+		f.equal(fmt.Sprint(pauses, min(log.take(), 1)), fmt.Sprint(pauses, exclusions))
+	}
+}
+
+// callSlowly makes enough calls for an exclusion, each with a timeout of one simulated minute.
+func callSlowly(t *testing.T, client *http.Client, uploadPause, readerPause time.Duration) {
+	synctest.Test(t, func(t *testing.T) {
+		for range callsToExclude {
+			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+			request, _ := http.NewRequestWithContext(ctx, "POST", "http://greeter", slowBody{t.Context(), uploadPause})
+			response, err := client.Do(request)
+			time.Sleep(readerPause)
+			bodyOf(response, err)
+			cancel()
+		}
+	})
 }
 
 func TestLB6_GRPCCountsOnlyTheFaultsOfTheInstance(t *testing.T) {
