@@ -43,22 +43,23 @@ type Balancer struct {
 
 // Balancer reads the instances of a service, and follows them until [Balancer.Close]. ctx covers only that read.
 //
-// With [folkmoot.WithLazyConnect], it also succeeds during an outage, after the request timeout. Picks then fail with
-// [folkmoot.ErrUnavailable] until the store is back.
+// With [folkmoot.WithLazyConnect], it also succeeds during an outage, after the request timeout or at the deadline of
+// ctx. Picks then fail with [folkmoot.ErrUnavailable] until the store is back.
 func (r Registry) Balancer(ctx context.Context, service string, policy Policy) (*Balancer, error) {
 	if policy < RoundRobin || policy > RingHash {
 		return nil, invalid("unknown policy, use RoundRobin, WeightedRandom, P2C or RingHash policy=%d", policy)
 	}
 	subscription, err := r.Subscribe(ctx, service)
 	var unread error
-	if store.IsTransient(err) && r.store.IsLazy() && ctx.Err() == nil {
+	if store.IsTransient(err) && r.store.IsLazy() && ctx.Err() != context.Canceled {
 		r.store.Logger().Warn("instances not read yet, retrying in the background", "service", service, "error", err)
 		unread = store.Errorf(store.Unavailable, "store has not responded yet, so no instance is known service=%q", service)
 		subscription = r.follow(r.store.UnreadView(r.layout.serviceKeys(service), r.layout.selection()))
 	} else if err != nil {
 		return nil, err
 	}
-	snapshot, err := subscription.Next(ctx)
+	// The snapshot needs no request, and ctx may have expired.
+	snapshot, err := subscription.Next(context.WithoutCancel(ctx))
 	if err != nil {
 		subscription.Close()
 		return nil, err

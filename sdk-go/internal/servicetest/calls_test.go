@@ -1,6 +1,7 @@
 package servicetest
 
 import (
+	"context"
 	"crypto/x509"
 	"errors"
 	"fmt"
@@ -139,6 +140,11 @@ func TestC14_ALazyBalancerStartsWithoutTheStore(t *testing.T) {
 
 	for name, want := range map[string]error{service: nil, "empty": folkmoot.ErrNoInstances} {
 		f.store.Stop()
+		brief, cancel := context.WithTimeout(f.ctx, time.Millisecond)
+		_, err := lazy.Balancer(brief, name, registry.RoundRobin)
+		cancel()
+		f.ok(err)
+
 		balancer, err := lazy.Balancer(f.ctx, name, registry.RoundRobin)
 		f.ok(err)
 		_, err = balancer.Pick(f.ctx)
