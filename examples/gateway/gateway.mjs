@@ -5,9 +5,13 @@
 
 import { once } from 'node:events'
 import http from 'node:http'
+import { finished } from 'node:stream'
 import { pipeline } from 'node:stream/promises'
 import { Client } from 'folkmoot'
 import { Routes } from './routes.mjs'
+
+// Without a timeout, an instance that hangs would never be excluded.
+const RESPONSE_TIMEOUT_MS = 5000
 
 const [endpoints = '127.0.0.1:2379'] = process.argv.slice(2)
 
@@ -24,6 +28,18 @@ function forward(request, { host, port }) {
     const upstream = http.request({ agent, host, port, method, path, headers }, resolve)
     upstream.on('error', reject)
     request.pipe(upstream)
+
+    // The time counts from the end of the request, because a slow upload is no fault of the instance.
+    let timer
+    const expire = () => upstream.destroy(new Error('no response in time'))
+    const stopWaiting = finished(request, (error) => {
+      if (!error) timer = setTimeout(expire, RESPONSE_TIMEOUT_MS)
+    })
+    const disarm = () => {
+      stopWaiting()
+      clearTimeout(timer)
+    }
+    upstream.on('response', disarm).on('error', disarm)
   })
 }
 
