@@ -63,6 +63,8 @@ func (*builder) Scheme() string { return Scheme }
 
 func (b *builder) Build(target resolver.Target, conn resolver.ClientConn, options resolver.BuildOptions) (resolver.Resolver, error) {
 	switch {
+	case conn == nil:
+		return nil, store.Invalid("connection of a resolver must not be nil, pass the builder to grpc.WithResolvers")
 	case b.hasNilOption:
 		return nil, store.Invalid("option of a resolver must not be nil")
 	case target.URL.Host != "" || target.URL.RawQuery != "":
