@@ -2,6 +2,7 @@ package folkmoot
 
 import (
 	"context"
+	"errors"
 
 	"go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
@@ -58,7 +59,7 @@ func (q *queue) acquire(ctx context.Context) (*waiter, error) {
 	if q.lockDelay > 0 {
 		readQueue = oldestKey(q.name)
 	}
-	w, response, err := q.join(ctx, ticket, absent(q.key()), readQueue, change.commit)
+	w, response, err := q.join(ctx, ticket, absent(q.key()), readQueue, q.commitBeforeClose)
 	if err != nil {
 		return nil, err
 	}
@@ -106,8 +107,32 @@ func (q *queue) takenBy(first *mvccpb.KeyValue) error {
 	return store.Errorf(store.WouldBlock, "the lock is taken name=%q", q.name)
 }
 
-// committer is one of the two ways to commit a change.
+// committer is a way to commit a change.
 type committer func(change, context.Context, *store.Session) (*clientv3.TxnResponse, error)
+
+// commitBeforeClose waits briefly for the response even if the client closes. The withdrawal could otherwise overtake
+// the request, and a closed client deletes no orphans (M-4).
+func (q *queue) commitBeforeClose(c change, ctx context.Context, session *store.Session) (*clientv3.TxnResponse, error) {
+	if q.private != nil {
+		return c.commit(ctx, session)
+	}
+
+	sending, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	defer cancel()
+	stop := context.AfterFunc(ctx, func() {
+		if errors.Is(context.Cause(ctx), ErrClosed) {
+			_ = store.Sleep(sending, withdrawalMax)
+		}
+		cancel()
+	})
+	defer stop()
+
+	response, err := c.commit(sending, session)
+	if ctx.Err() != nil {
+		return nil, store.ContextError(ctx)
+	}
+	return response, err
+}
 
 // join puts the session's key if condition holds, or else adopts the key of an earlier attempt. The second response is
 // that of readQueue. The ticket passes to the waiter, or is discarded.

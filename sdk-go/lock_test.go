@@ -170,6 +170,35 @@ func TestE8_OnlyAnErrorWithoutAnOutageEndsALeader(t *testing.T) {
 	})
 }
 
+func TestM4_CloseRemovesAWaiterThatIsStillJoining(t *testing.T) {
+	r := newRecipeTest(t)
+	_, err := r.Lock(r.ctx, "r")
+	r.expect(err, nil)
+
+	const rounds = 40
+	for round := range rounds {
+		client := r.connect()
+		session, err := client.NewSession(r.ctx)
+		r.expect(err, nil)
+		ended := make(chan error, 1)
+		go func() {
+			_, err := session.Mutex("r").Lock(r.ctx)
+			ended <- err
+		}()
+
+		// The pause moves the close across the first request of the call.
+		time.Sleep(time.Duration(round*round) * time.Microsecond)
+		r.expect(client.Close(), nil)
+		r.expect(nextOf(r, ended), ErrClosed)
+	}
+
+	left, err := r.KV().Get(r.ctx, "r/", clientv3.WithPrefix())
+	r.expect(err, nil)
+	if left.Count != 1 {
+		t.Fatalf("got %d keys, want only the holder's", left.Count)
+	}
+}
+
 func TestM4_CloseRemovesTheWaitersButNotTheHolder(t *testing.T) {
 	r := newRecipeTest(t)
 	other := r.connect()

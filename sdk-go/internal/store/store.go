@@ -45,6 +45,7 @@ type Store struct {
 	hub           watchHub
 	lostResponses atomic.Uint64
 
+	isClosing    atomic.Bool
 	closeOnce    sync.Once
 	tasks        sync.WaitGroup
 	cleanups     atomic.Int64
@@ -173,6 +174,10 @@ func (s *Store) UntilClose(ctx context.Context) (child context.Context, finish f
 		case <-closing.Done():
 		}
 	})
+	// A close that has begun may have missed the hook.
+	if s.isClosing.Load() {
+		cancel(Errorf(Closed, "the client is closed"))
+	}
 
 	return child, func() {
 		removeHook()
@@ -184,6 +189,7 @@ func (s *Store) UntilClose(ctx context.Context) (child context.Context, finish f
 // Close ends all sessions, watches and tasks, and waits for them. A task must not call it.
 func (s *Store) Close() {
 	s.closeOnce.Do(func() {
+		s.isClosing.Store(true)
 		s.runCloseHooks()
 		s.awaitCleanups()
 
