@@ -76,6 +76,22 @@ on_each! {
         assert!(matches!(late.next().await, Ok(ConfigEvent::Changed(change)) if change.source == Source::Fallback));
         assert_eq!(config.purge().await.unwrap().releases, [1]);
         assert_eq!(config.typed().validate(check).open().await.unwrap_err().kind(), ErrorKind::Rejected);
+
+        // The first secret is in neither the accepted nor the delivered release.
+        let mut newest = revision;
+        for (pin, outcome) in [("otter", Ok(())), ("badger", Err("pool with hunter1 failed".into()))] {
+            newest = config.publish().set("pin", pin).commit().await.unwrap();
+            loop {
+                let ConfigEvent::Changed(change) = reader.next().await.unwrap() else { continue };
+                if change.new["pin"] == pin {
+                    reader.confirm(&change, outcome).await;
+                    break;
+                }
+                reader.confirm(&change, Ok(())).await;
+            }
+        }
+        let error = config.wait(newest).finish().await.unwrap_err();
+        assert!(error.message().contains("pool with *** failed"), "{error}");
     }
 
     async fn cf_14_a_change_from_outside_of_any_size_is_recorded(server) {

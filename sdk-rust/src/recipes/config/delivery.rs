@@ -17,7 +17,6 @@ use super::cache::RejectedRelease;
 use super::fallback::UNPUBLISHED;
 use super::feed::{Feed, Received, Update};
 use super::reader::{Follower, Loaded, State};
-use super::redact::redact;
 use super::report::{Phase, Progress, Response, TrialKind};
 use super::task::{Candidate, ConfigTask, First, Start};
 use super::watcher::{Rejection, Source};
@@ -222,10 +221,8 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
 
     /// Removes decrypted secrets from a program's reason, which goes to the store and to the cache.
     fn without_secrets(&self, reason: String) -> String {
-        let known = self.accepted.iter().chain([&self.delivered]);
-        let secrets: Vec<_> =
-            known.flat_map(|known| &known.reencrypted.as_ref().unwrap_or(&known.loaded).secrets).collect();
-        if secrets.is_empty() { reason } else { redact(&reason, secrets) }
+        let secrets = &self.task.secrets;
+        if secrets.is_empty() { reason } else { secrets.redact(&reason, &[]) }
     }
 
     /// Makes the store's new content the target, announces it if it is invalid, and delivers it if it is due.
@@ -303,7 +300,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
             let is_renumbered = self.delivered.releases != target.releases;
             self.delivered.releases = target.releases;
             // The cache must keep neither a secret in the clear nor a ciphertext for a retired key.
-            let has_secrets = !target.loaded.secrets.is_empty() || !self.delivered.loaded.secrets.is_empty();
+            let has_secrets = target.loaded.has_secrets || self.delivered.loaded.has_secrets;
             self.delivered.reencrypted = has_secrets.then_some(target.loaded);
             if is_renumbered && self.is_delivered_accepted() {
                 self.task.store(&self.delivered, None);

@@ -23,8 +23,8 @@ pub(super) struct Loaded<T> {
     pub source: Source,
     /// The items as stored, so with their ciphertexts.
     pub layers: BTreeMap<String, Items>,
-    /// The decrypted values, which no report may repeat.
-    pub secrets: Vec<Value>,
+    /// Whether a value was decrypted.
+    pub has_secrets: bool,
 }
 
 impl<T> Loaded<T> {

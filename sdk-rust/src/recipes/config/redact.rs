@@ -1,13 +1,51 @@
 //! Removes the values of a configuration from the messages of models and validators, which often quote them (C-11).
 
 use std::collections::HashSet;
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use percent_encoding::percent_decode_str;
 use serde_json::Value;
 
 /// Length from which a part of a value is hidden, in bytes. Libraries shorten and escape the values that they quote.
 const FRAGMENT_BYTES: usize = 6;
 const MESSAGE_CHARS_MAX: usize = 2000;
+/// Limit of the memory of [`SeenSecrets`].
+const SEEN_BYTES_MAX: usize = 2 << 20;
+
+/// The secrets that a reader has ever decrypted (CF-24). A program can quote one long after its rotation, for example
+/// from a connection pool that it has opened at its start.
+#[derive(Clone, Default)]
+pub(super) struct SeenSecrets(Arc<Mutex<Seen>>);
+
+#[derive(Default)]
+struct Seen {
+    values: HashSet<Value>,
+    bytes: usize,
+}
+
+impl SeenSecrets {
+    pub fn add(&self, secret: String) {
+        let mut seen = self.0.lock();
+        let bytes = size_of::<Value>() + secret.len();
+        if seen.bytes <= SEEN_BYTES_MAX && seen.values.insert(secret.into()) {
+            seen.bytes += bytes;
+        }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.lock().values.is_empty()
+    }
+
+    /// Like [`redact`], and also hides these secrets. Withholds the whole message once they have exceeded their limit.
+    pub fn redact(&self, message: &str, trees: &[&Value]) -> String {
+        let seen = self.0.lock();
+        if seen.bytes > SEEN_BYTES_MAX {
+            return "message withheld because it may contain a secret, log it in the program".into();
+        }
+        redact(message, trees.iter().copied().chain(&seen.values))
+    }
+}
 
 /// Replaces each text and number of `trees` in `message`, and each word that contains a part of one, by `***`.
 pub fn redact<'a>(message: &str, trees: impl IntoIterator<Item = &'a Value>) -> String {

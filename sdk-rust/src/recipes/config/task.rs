@@ -13,6 +13,7 @@ use super::feed::{Feed, Received};
 use super::model::{self, Validate};
 use super::reader::Loaded;
 use super::recipients::KeyOptions;
+use super::redact::SeenSecrets;
 use super::report::{Identity, Reporter};
 use super::start_turn::{self, Claim, Outcome};
 use super::tree::{self, Items};
@@ -94,6 +95,7 @@ pub(super) struct ConfigTask<T> {
     /// Namespaces, ordered from lowest to highest precedence.
     pub namespaces: Vec<String>,
     pub selection: tree::Selection,
+    pub secrets: SeenSecrets,
     pub validate: Option<Validate<T>>,
     pub cache: Option<Cache>,
     pub keys: KeyOptions,
@@ -114,6 +116,7 @@ impl<T> Clone for ConfigTask<T> {
             client: self.client.clone(),
             namespaces: self.namespaces.clone(),
             selection: self.selection.clone(),
+            secrets: self.secrets.clone(),
             validate: self.validate.clone(),
             cache: self.cache.clone(),
             keys: self.keys.clone(),
@@ -294,20 +297,23 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigTask<T> {
         self.warn_of_empty_namespaces(&layers, old);
 
         let mut decrypted = BTreeMap::new();
-        let mut secrets = Vec::new();
+        let mut has_secrets = false;
         for (namespace, items) in &layers {
             let result = self.keys.decrypt(&self.client, items.clone()).await;
             let (items, values) = result.map_err(|error| locate(error, namespace))?;
             decrypted.insert(namespace.clone(), items);
-            secrets.extend(values.into_iter().map(serde_json::Value::from));
+            for secret in values {
+                has_secrets = true;
+                self.secrets.add(secret);
+            }
         }
 
         let ordered: Vec<_> =
             self.namespaces.iter().filter_map(|name| decrypted.get_key_value(name)).collect();
         let (mut tree, alternative) = self.selection.trees(&ordered, locate)?;
-        let value = model::accept(&mut tree, &alternative, old, self.validate.as_ref()).await;
+        let value = model::accept(&mut tree, &alternative, old, self.validate.as_ref(), &self.secrets).await;
         let value = value.map_err(|error| locate(error, self.namespace()))?;
-        Ok(Loaded { value, tree, revision, source, layers, secrets })
+        Ok(Loaded { value, tree, revision, source, layers, has_secrets })
     }
 
     /// Warns of each namespace without items, unless it had none in `old` either.

@@ -14,6 +14,7 @@ use super::formats::Reading;
 use super::model::{Refusal, Validate};
 use super::reader::{ConfigWatch, Shared};
 use super::recipients::KeyOptions;
+use super::redact::SeenSecrets;
 use super::report::Identity;
 use super::task::{Beginning, ConfigTask};
 use super::tree::Selection;
@@ -424,6 +425,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigBuilder<T> {
         Ok(ConfigTask {
             identity,
             keys,
+            secrets: SeenSecrets::default(),
             confirms_manually: self.confirms_manually,
             turns,
             is_once: self.is_once,
