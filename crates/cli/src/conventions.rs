@@ -69,6 +69,8 @@ pub struct Conventions {
     /// A command fails at once if no endpoint accepts connections. Scripts rely on etcdctl waiting instead, right after
     /// they start a member.
     pub fails_fast_if_unreachable: bool,
+    /// A command that waits or follows repeats its requests during an outage, and `lock` joins its queue again.
+    pub outlasts_outages: bool,
     /// An empty name or password, or a password without a user, means no login.
     pub ignores_partial_credentials: bool,
     /// The password of `--user` is read from standard input even if that is not a terminal.
@@ -87,6 +89,8 @@ pub struct Conventions {
     pub has_etcd_exit_codes: bool,
     /// Errors of the client library are worded as in etcdctl.
     pub has_etcd_error_texts: bool,
+    /// A long-running command writes the warnings of the client library to standard error.
+    pub logs_warnings: bool,
     /// The exit status of a failed child process is printed.
     pub reports_child_status: bool,
 
@@ -103,7 +107,7 @@ pub struct Conventions {
     pub session_ttl: Duration,
     /// `lock` stores no owner, and prints the empty value after the key.
     pub lock_has_empty_value: bool,
-    /// `elect` campaigns with `Candidate::like_etcdctl`, and logs no warnings.
+    /// `elect` campaigns with `Candidate::like_etcdctl`.
     pub campaigns_like_etcdctl: bool,
     /// `member add` rejects a name that is in use. A script that repeats `etcdctl member add` expects the store's error
     /// about the peer URLs instead.
@@ -170,6 +174,7 @@ impl Conventions {
             http_overrides_tls: is_tool,
             ignores_short_dial_timeout: is_tool,
             fails_fast_if_unreachable: !is_tool,
+            outlasts_outages: !is_tool,
             ignores_partial_credentials: is_tool,
             reads_password_from_pipe: is_tool,
 
@@ -179,6 +184,7 @@ impl Conventions {
             refuses_missing_format: !is_tool,
             has_etcd_exit_codes: is_tool,
             has_etcd_error_texts: is_tool,
+            logs_warnings: !is_tool,
             reports_child_status: is_tool,
 
             keys_only_has_empty_values: is_tool,

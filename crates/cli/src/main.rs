@@ -33,6 +33,7 @@ mod globals;
 mod help;
 mod named_contexts;
 mod os;
+mod outages;
 mod output;
 mod password;
 mod problem_metrics;

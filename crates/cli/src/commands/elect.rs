@@ -15,8 +15,9 @@ use crate::child::{self, ChildArgs, Running};
 use crate::context::Context;
 use crate::conventions::conventions;
 use crate::failure::{Failure, Result};
+use crate::outages::outlast;
 use crate::output::plain::Show;
-use crate::output::{fields, json, log_warnings, plain};
+use crate::output::{fields, json, plain};
 use crate::signals::StopRequests;
 use crate::values::duration;
 
@@ -102,8 +103,6 @@ impl ElectArgs {
             Candidate::new(self.session.builder(&store), &self.name, value.into_vec().into(), self.timeout);
         if conventions().campaigns_like_etcdctl {
             candidate = candidate.like_etcdctl();
-        } else {
-            log_warnings()?;
         }
 
         // This listener receives each signal too, and ends the leadership.
@@ -243,7 +242,8 @@ async fn observe(context: &Context, name: &str) -> Result<()> {
         };
 
         let shows_all_fields = context.printer.is_json() || context.printer.is_fields();
-        let response = if shows_all_fields { in_full(&store, leader).await? } else { as_range(leader) };
+        let response =
+            if shows_all_fields { in_full(context, &store, leader).await? } else { as_range(leader) };
         print_leader(context, &response)?;
     }
 }
@@ -257,8 +257,9 @@ fn print_leader(context: &Context, key: &GetResponse) -> Result<()> {
 }
 
 /// Reads the leader's key as of the revision in `leader`, to get the fields that [`Leader`] lacks.
-async fn in_full(store: &Client, leader: Leader) -> Result<GetResponse> {
-    match store.get(Get::new(leader.key.clone()).at_revision(leader.revision)).await {
+async fn in_full(context: &Context, store: &Client, leader: Leader) -> Result<GetResponse> {
+    let read = async || store.get(Get::new(leader.key.clone()).at_revision(leader.revision)).await;
+    match outlast(context, read).await {
         // The revision may be compacted if this observer lags behind.
         Err(error) if matches!(error.kind(), ErrorKind::Compacted { .. }) => Ok(as_range(leader)),
         response => Ok(response?),

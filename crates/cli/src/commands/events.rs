@@ -20,7 +20,8 @@ use super::problem::selector;
 use crate::child::{ChildArgs, CredentialArgs, Running, check_program};
 use crate::context::Context;
 use crate::failure::{Failure, Result};
-use crate::output::{list, log_warnings, note, plain};
+use crate::outages::outlast;
+use crate::output::{list, note, plain};
 use crate::signals::StopRequests;
 use crate::values::duration;
 
@@ -120,11 +121,15 @@ enum Delivery {
 }
 
 impl EventsArgs {
+    pub(super) fn is_long_running(&self) -> bool {
+        self.follow || !self.command.is_empty()
+    }
+
     pub(super) async fn run(self, context: &Context) -> Result<()> {
         if let Some(program) = self.command.first() {
             check_program(program)?;
         }
-        if self.follow || !self.command.is_empty() {
+        if self.is_long_running() {
             let store = context.connect.lazy()?.namespace(&self.key_prefix);
             return self.follow_events(context, &store).await;
         }
@@ -210,7 +215,6 @@ impl EventsArgs {
 
     /// Prints and delivers events until a stop request. Fails at the end if an event was not delivered.
     async fn follow_events(&self, context: &Context, store: &Client) -> Result<()> {
-        log_warnings()?;
         let mut state = StateFile::open(self.state_file.as_deref())?;
         // A restart repeats the flags, so the saved position takes precedence over --since.
         let start = state.saved.map(Start::At).or(self.since.map(Start::Since)).unwrap_or(Start::Now);
@@ -226,7 +230,7 @@ impl EventsArgs {
             let next = tokio::select! {
                 biased;
                 () = stop_requests.next() => break,
-                next = follower.next() => next?,
+                next = outlast(context, async || follower.next().await) => next?,
             };
             let Some(event) = next.filter(|event| self.is_wanted(event)) else {
                 if state.saved_at.elapsed() >= SAVE_INTERVAL {

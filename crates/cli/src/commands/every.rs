@@ -12,7 +12,6 @@ use super::lock::{lost, release_in_time};
 use crate::child::{self, ChildArgs, Running};
 use crate::context::Context;
 use crate::failure::{Failure, Result};
-use crate::output::log_warnings;
 use crate::signals::StopRequests;
 use crate::values::{duration, duration_or_zero};
 
@@ -82,7 +81,6 @@ enum Missed {
 
 impl EveryArgs {
     pub(super) async fn run(self, context: &Context) -> Result<()> {
-        log_warnings()?;
         let options = JobOptions {
             time_zone: self.time_zone.clone(),
             missed: match self.missed {

@@ -12,9 +12,13 @@ use futures_util::future::try_join_all;
 use crate::context::Context;
 use crate::conventions::conventions;
 use crate::failure::{EtcdExit, Failure, Result};
+use crate::outages::is_outage;
 use crate::output::{fields, json, note, plain};
 use crate::signals::StopRequests;
 use crate::values::lease_id;
+
+/// Pause after a failed renewal, because a refused login fails at once.
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// Number of leases whose TTLs `lease list` requests at the same time.
 const CONCURRENT_REQUESTS: usize = 64;
@@ -93,6 +97,10 @@ Examples:
 }
 
 impl LeaseArgs {
+    pub(super) fn is_long_running(&self) -> bool {
+        matches!(self.command, LeaseCommand::KeepAlive { once: false, .. })
+    }
+
     pub(super) async fn run(self, context: &Context) -> Result<()> {
         let with_exit = |failure: Failure| failure.with_etcd_exit_unless_usage(EtcdExit::BadConnection);
         match self.command {
@@ -193,13 +201,14 @@ async fn renew(context: &Context, id: i64, once: bool) -> Result<()> {
         let response = match store.messages().lease_keep_alive(id).await {
             Ok(response) => response,
             Err(error) if error.kind() == ErrorKind::LeaseNotFound => return report_end(context, id, once),
-            Err(error) if has_renewed && error.is_retryable() => {
+            Err(error) if has_renewed && (error.is_retryable() || is_outage(context, &error)) => {
                 // Each outage is noted only once.
                 if is_reachable {
                     let reason = Failure::from(error);
                     note(&format!("lease {id:016x} not renewed, retrying: {}", reason.message()));
                 }
                 is_reachable = false;
+                tokio::time::sleep(RETRY_PAUSE).await;
                 continue;
             }
             Err(error) => return Err(error.into()),

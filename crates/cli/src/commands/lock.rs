@@ -5,12 +5,13 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::time::Duration;
 
 use clap::Args;
-use folkmoot_client::{Client, Error, Get, GetResponse, Guard, LockMode, Session, SessionBuilder};
+use folkmoot_client::{Client, Error, ErrorKind, Get, GetResponse, Guard, LockMode, Session, SessionBuilder};
 
 use crate::child::{ChildArgs, Running};
 use crate::context::Context;
 use crate::conventions::conventions;
 use crate::failure::{Failure, Result};
+use crate::outages::{Retries, is_outage};
 use crate::output::plain::Show;
 use crate::output::{fields, json, plain};
 use crate::signals::StopRequests;
@@ -30,6 +31,8 @@ const REVISION_VARIABLES: [&str; 2] = ["FOLKMOOT_LOCK_REV", "ETCD_LOCK_REV"];
 /// With a command: runs it while holding the lock, and exits with the command's exit code.
 /// FOLKMOOT_LOCK_KEY contains the key of the lock, and FOLKMOOT_LOCK_REV the fencing token, a number that
 /// grows with every holder.
+///
+/// The wait outlasts outages of the store, until --timeout. Under the name etcdctl, it ends with its session.
 ///
 /// The lock is released after the command's whole process group has ended. The group receives SIGTERM,
 /// and later SIGKILL, when the command exits, the lock is lost, or folkmoot receives a signal. If folkmoot
@@ -101,33 +104,71 @@ impl SessionArgs {
 impl LockArgs {
     pub(super) async fn run(self, context: &Context) -> Result<()> {
         let mut stop_requests = StopRequests::listen_to_all()?;
-        let open = async {
-            let store = context.store().await?;
-            self.session.builder(&store).open().await.map_err(Failure::from)
+        let mut last_session = None;
+        let acquired = tokio::select! {
+            acquired = self.acquire_in_time(context, &mut last_session) => acquired,
+            () = stop_requests.next() => Err(interrupted()),
         };
-        let session = tokio::select! {
-            session = open => session?,
-            () = stop_requests.next() => return Err(interrupted()),
-        };
+        let Some(session) = last_session else { return acquired.map(drop) };
 
-        let outcome = self.hold(context, &session, &mut stop_requests).await;
+        let outcome = match acquired {
+            Ok(guard) => self.hold(context, &session, guard, &mut stop_requests).await,
+            Err(failure) => Err(failure),
+        };
         // Revoking the lease also deletes the lock's key, even if unlocking failed or was skipped by an early return.
         let closed = session.close().await;
         outcome.and(Ok(closed?))
     }
 
-    /// Acquires the lock, holds it until the command ends, a stop request arrives or it is lost, and releases it.
+    /// Connects, and waits for the lock until `--timeout`. The caller closes `last_session`, also after a cancellation.
+    async fn acquire_in_time(&self, context: &Context, last_session: &mut Option<Session>) -> Result<Guard> {
+        let store = context.store().await?;
+        let acquire = self.acquire(context, &store, last_session);
+
+        let Some(timeout) = self.timeout else { return acquire.await };
+        match tokio::time::timeout(timeout, acquire).await {
+            Ok(acquired) => acquired,
+            Err(_) => Err(Failure::new(format!("lock not acquired in time; timeout={timeout:?}"))),
+        }
+    }
+
+    /// Joins the queue, and again in a new session after each loss or outage (M-13). `Client::lock` does the same, but
+    /// has neither short TTLs nor a session for the watchdog.
+    async fn acquire(
+        &self,
+        context: &Context,
+        store: &Client,
+        last_session: &mut Option<Session>,
+    ) -> Result<Guard> {
+        let may_retry = conventions().outlasts_outages && !self.no_wait;
+        let mut retries = Retries::default();
+        loop {
+            let attempt = match self.session.builder(store).open().await {
+                Ok(session) => self.lock(last_session.insert(session)).await,
+                Err(error) => Err(error),
+            };
+            match attempt {
+                Err(error) if may_retry && (is_loss(&error) || is_outage(context, &error)) => {
+                    retries.pause("wait for the lock was interrupted", &error).await;
+                }
+                attempt => return Ok(attempt?),
+            }
+
+            if let Some(session) = last_session.take() {
+                // If this fails, the lease expires.
+                let _ = session.close().await;
+            }
+        }
+    }
+
+    /// Holds the lock until the command ends, a stop request arrives or it is lost, and releases it.
     async fn hold(
         &self,
         context: &Context,
         session: &Session,
+        guard: Guard,
         stop_requests: &mut StopRequests,
     ) -> Result<()> {
-        let guard = tokio::select! {
-            guard = self.lock(session) => guard?,
-            () = stop_requests.next() => return Err(interrupted()),
-        };
-
         let outcome = if self.command.is_empty() {
             // An early return leaves the release to the end of the session.
             print_key(context, session, &guard).await?;
@@ -167,8 +208,8 @@ impl LockArgs {
             .await
     }
 
-    /// Acquires the lock in the mode of the flags, and waits only as long as `--try` and `--timeout` allow.
-    async fn lock(&self, session: &Session) -> Result<Guard> {
+    /// Acquires the lock in the mode of the flags. With `--try`, it does not wait.
+    async fn lock(&self, session: &Session) -> folkmoot_client::Result<Guard> {
         let mode = match self.limit {
             Some(limit) => LockMode::Semaphore { limit },
             None if self.read => LockMode::Read,
@@ -180,17 +221,13 @@ impl LockArgs {
             mutex = mutex.owner("").unrecorded();
         }
 
-        if self.no_wait {
-            return Ok(mutex.try_lock().await?);
-        }
-        let Some(timeout) = self.timeout else {
-            return Ok(mutex.lock().await?);
-        };
-        match tokio::time::timeout(timeout, mutex.lock()).await {
-            Ok(guard) => Ok(guard?),
-            Err(_) => Err(Failure::new(format!("lock not acquired in time; timeout={timeout:?}"))),
-        }
+        if self.no_wait { mutex.try_lock().await } else { mutex.lock().await }
     }
+}
+
+/// Returns whether a waiter has lost its session or its key.
+fn is_loss(error: &Error) -> bool {
+    matches!(error.kind(), ErrorKind::SessionLost | ErrorKind::NotHeld)
 }
 
 async fn print_key(context: &Context, session: &Session, guard: &Guard) -> Result<()> {

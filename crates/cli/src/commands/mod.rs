@@ -8,6 +8,7 @@ use clap::Subcommand;
 use crate::context::Context;
 use crate::conventions::conventions;
 use crate::failure::Result;
+use crate::output::log_warnings;
 
 pub mod auth;
 pub mod backup;
@@ -98,8 +99,30 @@ pub enum ClientCommand {
 }
 
 impl ClientCommand {
+    /// Returns whether the command waits, follows or holds without a time limit of its own.
+    fn is_long_running(&self) -> bool {
+        match self {
+            Self::Watch(_)
+            | Self::Lock(_)
+            | Self::Elect(_)
+            | Self::Every(_)
+            | Self::Render(_)
+            | Self::MakeMirror(_) => true,
+            Self::Lease(args) => args.is_long_running(),
+            Self::Registry(args) => args.is_long_running(),
+            Self::Config(args) => args.is_long_running(),
+            Self::Events(args) => args.is_long_running(),
+            _ => false,
+        }
+    }
+
     /// Runs the command to its end.
     pub async fn run(self, context: &Context) -> Result<()> {
+        // The library retries through an outage, so only its log shows one.
+        if self.is_long_running() && conventions().logs_warnings {
+            log_warnings()?;
+        }
+
         match self {
             Self::Put(args) => args.run(context).await,
             Self::Get(args) => args.run(context).await,

@@ -201,6 +201,10 @@ fn named_port(text: &str) -> std::result::Result<(String, u16), String> {
 }
 
 impl RegistryArgs {
+    pub(super) fn is_long_running(&self) -> bool {
+        matches!(self.command, RegistryCommand::Register(_) | RegistryCommand::Watch { .. })
+    }
+
     pub(super) async fn run(self, context: &Context) -> Result<()> {
         let mut stop_requests = StopRequests::listen_to_all()?;
         let namespace = self.namespace;

@@ -8,6 +8,7 @@ mod contexts;
 mod etcdctl;
 mod inspect;
 mod lists;
+mod outages;
 mod problems;
 mod recipes;
 mod recovery;

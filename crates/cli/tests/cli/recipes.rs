@@ -59,7 +59,10 @@ fn a_lock_whose_session_ends_is_lost() {
     let lease = key.strip_prefix("l/").expect("names the lease");
     server.text(["lease", "revoke", lease]);
     assert_eq!(holder.wait().code(), Some(1));
-    assert!(holder.errors().starts_with("Error: the lock was lost: "));
+    // The library logs the loss too, unless the deletion of the key is noticed first.
+    let errors = holder.errors();
+    let others: Vec<_> = errors.lines().filter(|line| !line.contains("\twarn\t")).collect();
+    assert!(matches!(others[..], [line] if line.starts_with("Error: the lock was lost: ")), "{errors}");
 }
 
 #[test]

@@ -57,6 +57,10 @@ enum ConfigCommand {
 }
 
 impl ConfigArgs {
+    pub(super) fn is_long_running(&self) -> bool {
+        matches!(self.command, ConfigCommand::Exec(_) | ConfigCommand::Read(read::ReadCommand::Watch { .. }))
+    }
+
     pub(super) async fn run(self, context: &Context) -> Result<()> {
         match self.command {
             ConfigCommand::Read(command) => command.run(context).await,
@@ -101,7 +105,7 @@ struct SecretArgs {
 impl SecretArgs {
     /// Returns the secrets to hide in a namespace; none with `--show-secrets`. Call it after the values were read: a
     /// release may bring a secret together with its mark.
-    async fn of(self, store: &Client, namespace: &str) -> Result<Secrets> {
+    async fn of(self, store: &Client, namespace: &str) -> folkmoot_client::Result<Secrets> {
         Ok(if self.show_secrets { Secrets::default() } else { store.config(namespace).secrets().await? })
     }
 }

@@ -4,12 +4,13 @@ use std::io::{self, IsTerminal as _};
 
 use clap::{Args, Subcommand, ValueEnum};
 use folkmoot_client::Client;
-use folkmoot_client::recipes::config::{ConfigBuilder, ConfigEvent, ConfigWatch, Reading};
+use folkmoot_client::recipes::config::{ConfigBuilder, ConfigEvent, ConfigWatch, Reading, Secrets};
 use serde_json::{Map, Value, json};
 
 use super::{KeyFileArgs, LayerArgs, ProfileArgs, SecretArgs, no_item, note_event, note_missing, with_value};
 use crate::context::Context;
 use crate::failure::{Failure, Result};
+use crate::outages::outlast;
 use crate::output::{note, plain};
 use crate::signals::StopRequests;
 
@@ -88,7 +89,7 @@ impl ReadCommand {
             Self::Get { namespace, tree: true, selection, secrets, .. } => {
                 let view = TreeView { store: context.store().await?, namespace, selection, secrets };
                 let current = view.open().await?.current();
-                let tree = view.shown(&current).await?;
+                let tree = view.shown(&current, &view.read_secrets().await?).await?;
                 context.printer.print(|| plain::lines([format!("{tree:#}")]), || tree.clone())
             }
             Self::Get { selection, .. } if !selection.layers.extends.is_empty() => {
@@ -212,15 +213,23 @@ impl TreeView {
         Ok(self.builder().open().await?)
     }
 
-    /// Returns `tree` with the secrets of the namespace and its layers masked.
-    async fn shown(&self, tree: &Value) -> Result<Value> {
+    /// Reads the secrets of the namespace and of each of its layers.
+    async fn read_secrets(&self) -> folkmoot_client::Result<Vec<Secrets>> {
+        let mut layers = Vec::new();
+        for namespace in self.selection.layers.extends.iter().chain([&self.namespace]) {
+            layers.push(self.secrets.of(&self.store, namespace).await?);
+        }
+        Ok(layers)
+    }
+
+    /// Returns `tree` with the secrets of all layers masked. They must have been read after the tree.
+    async fn shown(&self, tree: &Value, layers: &[Secrets]) -> Result<Value> {
         if tree.as_object().is_some_and(Map::is_empty) {
             note_missing(&self.store, "values").await;
         }
 
         let mut tree = tree.clone();
-        for namespace in self.selection.layers.extends.iter().chain([&self.namespace]) {
-            let secrets = self.secrets.of(&self.store, namespace).await?;
+        for secrets in layers {
             // Spring renames some keys, and a schema would miss those.
             if matches!(self.selection.reading, Some(ReadingArg::Spring)) && !secrets.is_empty() {
                 return Err(Failure::new(
@@ -238,7 +247,8 @@ impl TreeView {
         loop {
             match config.next().await? {
                 ConfigEvent::Changed(change) => {
-                    let tree = self.shown(&change.new).await?;
+                    let secrets = outlast(context, async || self.read_secrets().await).await?;
+                    let tree = self.shown(&change.new, &secrets).await?;
                     let revision = change.revision;
 
                     let paths = change.changed_paths;

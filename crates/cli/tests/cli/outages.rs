@@ -1,0 +1,62 @@
+//! A command that waits or follows reports an outage, and outlasts it.
+
+use std::fs;
+use std::os::unix::process::CommandExt as _;
+use std::path::Path;
+
+use crate::support::{Server, eventually, spawn, spawn_with_log};
+
+fn await_log(log: &Path, text: &str) {
+    eventually(text, || fs::read_to_string(log).expect("the log exists").contains(text));
+}
+
+/// Waits until the lock `l` has one waiter, and returns its key.
+fn waiter_behind(server: &Server, holder: &str) -> String {
+    let mut waiter = None;
+    eventually("a waiter", || {
+        let keys = server.text(["get", "l/", "--prefix", "--keys-only"]);
+        waiter = keys.lines().find(|key| *key != holder).map(str::to_owned);
+        waiter.is_some()
+    });
+    waiter.expect("was found")
+}
+
+#[test]
+fn a_waiter_that_loses_its_session_queues_again_except_as_etcdctl() {
+    let server = Server::start();
+    for (name, code) in [("folkmoot", 0), ("etcdctl", 1)] {
+        let mut holder = server.spawn(["lock", "l"]);
+        let held = holder.lines().next();
+        let mut waiter = spawn(server.command(["lock", "l", "true"]).arg0(name));
+
+        let key = waiter_behind(&server, &held);
+        server.text(["lease", "revoke", key.strip_prefix("l/").expect("names the lease")]);
+        server.text(["del", &held]);
+
+        assert_eq!(waiter.wait().code(), Some(code), "{name}");
+        assert_eq!(waiter.errors().contains("\twarn\t"), name == "folkmoot");
+    }
+}
+
+#[test]
+fn commands_report_an_outage_and_a_waiter_outlasts_its_ttl() {
+    let mut server = Server::start();
+    let mut holder = server.spawn(["lock", "--ttl", "600", "l"]);
+    let held = holder.lines().next();
+    let waiter_log = server.folder.path().join("waiter");
+    let _waiter = spawn_with_log(&mut server.command(["lock", "--ttl", "2", "l"]), &waiter_log);
+    let first_key = waiter_behind(&server, &held);
+
+    let instance_log = server.folder.path().join("instance");
+    let register = ["service", "register", "s", "h:1", "--ttl", "5"];
+    let _instance = spawn_with_log(&mut server.command(register), &instance_log);
+    eventually("the instance", || server.text(["service", "list", "s"]).contains("h:1"));
+
+    server.member.kill();
+    await_log(&instance_log, "store unavailable");
+    await_log(&waiter_log, "wait for the lock was interrupted");
+
+    server.restart();
+    server.text(["del", &first_key]);
+    assert_ne!(waiter_behind(&server, &held), first_key);
+}
