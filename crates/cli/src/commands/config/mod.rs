@@ -156,14 +156,11 @@ impl TurnArgs {
     }
 }
 
-/// Prints an event other than a change to standard error.
+/// Prints the start or the end of an outage to standard error.
 pub fn note_event(event: &ConfigEvent<Value>) {
     match event {
-        ConfigEvent::Changed(_) => {}
-        ConfigEvent::Rejected(rejection) => note(&format!(
-            "configuration rejected, keeping the last valid one: {}",
-            rejection.error.message()
-        )),
+        // The library logs each rejection.
+        ConfigEvent::Changed(_) | ConfigEvent::Rejected(_) => {}
         ConfigEvent::Stale => note("store unreachable, configuration may be stale"),
         ConfigEvent::Fresh => note("store reachable again"),
     }
