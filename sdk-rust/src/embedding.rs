@@ -12,6 +12,8 @@ use crate::client::Client;
 use crate::error::{Error, ErrorKind, Result};
 use crate::kv::Keys;
 #[doc(hidden)]
+pub use crate::outage::is_outage;
+#[doc(hidden)]
 pub use crate::transport::options::PasswordSource;
 #[doc(hidden)]
 pub use crate::transport::read_limit::{is_over_limit, limit_reads};

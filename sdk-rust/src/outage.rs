@@ -20,7 +20,7 @@ const SLOW_REQUEST: Duration = Duration::from_millis(500);
 
 /// Returns whether a call failed because the store is unavailable, full or replaced, or because a password is
 /// being rotated, so that it may succeed later.
-pub(crate) fn is_outage(error: &Error) -> bool {
+pub fn is_outage(error: &Error) -> bool {
     match error.kind() {
         ErrorKind::Unavailable
         | ErrorKind::DeadlineExceeded

@@ -5,45 +5,25 @@
 
 use std::time::Duration;
 
-use folkmoot_client::{Error, ErrorKind};
+use folkmoot_client::{Error, ErrorKind, embedding};
 use tokio::time::sleep;
 
-use crate::context::Context;
 use crate::conventions::conventions;
 
 const FIRST_PAUSE: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// Returns whether the store is unavailable, full or replaced, or the password file is late (C-14, C-17).
-///
-/// Call it only for a client that has connected. Before that, a refused password is a mistake.
-pub fn is_outage(context: &Context, error: &Error) -> bool {
-    if !conventions().outlasts_outages {
-        return false;
-    }
-    match error.kind() {
-        ErrorKind::Unavailable
-        | ErrorKind::DeadlineExceeded
-        | ErrorKind::Ambiguous
-        | ErrorKind::Cancelled
-        | ErrorKind::StaleRead
-        | ErrorKind::ClusterReset => true,
-        // gRPC also has this code for a message that is too large, and will stay so.
-        ErrorKind::ResourceExhausted => !error.message().starts_with("grpc:"),
-        ErrorKind::AuthFailed => context.connect.password_file.is_some(),
-        _ => false,
-    }
+pub fn is_outage(error: &Error) -> bool {
+    conventions().outlasts_outages && embedding::is_outage(error)
 }
 
 /// Repeats `read` until it succeeds, or fails for another reason than an outage.
-pub async fn outlast<T>(
-    context: &Context,
-    mut read: impl AsyncFnMut() -> Result<T, Error>,
-) -> Result<T, Error> {
+pub async fn outlast<T>(mut read: impl AsyncFnMut() -> Result<T, Error>) -> Result<T, Error> {
     let mut retries = Retries::default();
     loop {
         match read().await {
-            Err(error) if is_outage(context, &error) => retries.pause("read failed", &error).await,
+            Err(error) if is_outage(&error) => retries.pause("read failed", &error).await,
             result => return result,
         }
     }

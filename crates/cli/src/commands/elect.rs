@@ -242,8 +242,7 @@ async fn observe(context: &Context, name: &str) -> Result<()> {
         };
 
         let shows_all_fields = context.printer.is_json() || context.printer.is_fields();
-        let response =
-            if shows_all_fields { in_full(context, &store, leader).await? } else { as_range(leader) };
+        let response = if shows_all_fields { in_full(&store, leader).await? } else { as_range(leader) };
         print_leader(context, &response)?;
     }
 }
@@ -257,9 +256,9 @@ fn print_leader(context: &Context, key: &GetResponse) -> Result<()> {
 }
 
 /// Reads the leader's key as of the revision in `leader`, to get the fields that [`Leader`] lacks.
-async fn in_full(context: &Context, store: &Client, leader: Leader) -> Result<GetResponse> {
+async fn in_full(store: &Client, leader: Leader) -> Result<GetResponse> {
     let read = async || store.get(Get::new(leader.key.clone()).at_revision(leader.revision)).await;
-    match outlast(context, read).await {
+    match outlast(read).await {
         // The revision may be compacted if this observer lags behind.
         Err(error) if matches!(error.kind(), ErrorKind::Compacted { .. }) => Ok(as_range(leader)),
         response => Ok(response?),

@@ -230,7 +230,7 @@ impl EventsArgs {
             let next = tokio::select! {
                 biased;
                 () = stop_requests.next() => break,
-                next = outlast(context, async || follower.next().await) => next?,
+                next = outlast(async || follower.next().await) => next?,
             };
             let Some(event) = next.filter(|event| self.is_wanted(event)) else {
                 if state.saved_at.elapsed() >= SAVE_INTERVAL {

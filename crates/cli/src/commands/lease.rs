@@ -201,7 +201,7 @@ async fn renew(context: &Context, id: i64, once: bool) -> Result<()> {
         let response = match store.messages().lease_keep_alive(id).await {
             Ok(response) => response,
             Err(error) if error.kind() == ErrorKind::LeaseNotFound => return report_end(context, id, once),
-            Err(error) if has_renewed && (error.is_retryable() || is_outage(context, &error)) => {
+            Err(error) if has_renewed && (error.is_retryable() || is_outage(&error)) => {
                 // Each outage is noted only once.
                 if is_reachable {
                     let reason = Failure::from(error);

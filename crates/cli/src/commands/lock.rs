@@ -123,7 +123,7 @@ impl LockArgs {
     /// Connects, and waits for the lock until `--timeout`. The caller closes `last_session`, also after a cancellation.
     async fn acquire_in_time(&self, context: &Context, last_session: &mut Option<Session>) -> Result<Guard> {
         let store = context.store().await?;
-        let acquire = self.acquire(context, &store, last_session);
+        let acquire = self.acquire(&store, last_session);
 
         let Some(timeout) = self.timeout else { return acquire.await };
         match tokio::time::timeout(timeout, acquire).await {
@@ -134,12 +134,7 @@ impl LockArgs {
 
     /// Joins the queue, and again in a new session after each loss or outage (M-13). `Client::lock` does the same, but
     /// has neither short TTLs nor a session for the watchdog.
-    async fn acquire(
-        &self,
-        context: &Context,
-        store: &Client,
-        last_session: &mut Option<Session>,
-    ) -> Result<Guard> {
+    async fn acquire(&self, store: &Client, last_session: &mut Option<Session>) -> Result<Guard> {
         let may_retry = conventions().outlasts_outages && !self.no_wait;
         let mut retries = Retries::default();
         loop {
@@ -148,7 +143,7 @@ impl LockArgs {
                 Err(error) => Err(error),
             };
             match attempt {
-                Err(error) if may_retry && (is_loss(&error) || is_outage(context, &error)) => {
+                Err(error) if may_retry && (is_loss(&error) || is_outage(&error)) => {
                     retries.pause("wait for the lock was interrupted", &error).await;
                 }
                 attempt => return Ok(attempt?),

@@ -247,7 +247,7 @@ impl TreeView {
         loop {
             match config.next().await? {
                 ConfigEvent::Changed(change) => {
-                    let secrets = outlast(context, async || self.read_secrets().await).await?;
+                    let secrets = outlast(async || self.read_secrets().await).await?;
                     let tree = self.shown(&change.new, &secrets).await?;
                     let revision = change.revision;
 
