@@ -2,6 +2,7 @@ package httptransport
 
 import (
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"io"
@@ -32,7 +33,9 @@ type exchange struct {
 	begun time.Time
 
 	// isAtInstance is false while the base transport checks and encodes the headers of the request.
-	isAtInstance atomic.Bool
+	isAtInstance   atomic.Bool
+	hasConnected   atomic.Bool
+	handshakeError atomic.Pointer[error]
 	// upload is nil for a request without a body.
 	upload atomic.Pointer[upload]
 	// waited is the time for which the caller has waited for the response, including the reads of its body.
@@ -40,13 +43,12 @@ type exchange struct {
 }
 
 // send makes one attempt. It changes the request.
-func send(base http.RoundTripper, request *http.Request, pick *registry.Pick) (*http.Response, error) {
+func (e *exchange) send(base http.RoundTripper, request *http.Request) (*http.Response, error) {
 	if request.Host == "" {
 		request.Host = request.URL.Host
 	}
-	request.URL.Host = pick.Addr()
+	request.URL.Host = e.pick.Addr()
 
-	e := &exchange{ctx: request.Context(), pick: pick, begun: time.Now()}
 	response, err := base.RoundTrip(e.observe(request))
 	e.waited = time.Since(e.begun)
 	if err == nil && response == nil {
@@ -58,21 +60,23 @@ func send(base http.RoundTripper, request *http.Request, pick *registry.Pick) (*
 	}
 
 	e.isAtInstance.Store(true)
-	pick.Responded()
+	e.pick.Responded()
 	isEmpty := response.Body == nil || response.ContentLength == 0 || request.Method == http.MethodHead
 	switch {
 	case response.StatusCode >= http.StatusInternalServerError:
 		e.fail(fmt.Errorf("%w status=%d", errServer, response.StatusCode))
 	// After an upgrade, the body is the connection of another protocol, and must stay writable.
 	case isEmpty || response.StatusCode == http.StatusSwitchingProtocols:
-		pick.Done(nil)
+		e.pick.Done(nil)
 	default:
-		response.Body = &download{
+		body := &download{
 			ReadCloser: response.Body,
 			exchange:   e,
 			isStream:   response.ContentLength < 0,
 			mayBeQuiet: strings.HasPrefix(response.Header.Get("Content-Type"), "text/event-stream"),
 		}
+		body.stopWatching = context.AfterFunc(e.ctx, body.endIfAbandoned)
+		response.Body = body
 	}
 	return response, nil
 }
@@ -80,9 +84,13 @@ func send(base http.RoundTripper, request *http.Request, pick *registry.Pick) (*
 // observe returns a request that records its progress in the exchange.
 func (e *exchange) observe(request *http.Request) *http.Request {
 	observed := request.WithContext(httptrace.WithClientTrace(e.ctx, &httptrace.ClientTrace{
-		GetConn:      func(string) { e.isAtInstance.Store(true) },
-		GotConn:      func(httptrace.GotConnInfo) { e.isAtInstance.Store(false) },
-		WroteHeaders: func() { e.isAtInstance.Store(true) },
+		GetConn: func(string) { e.isAtInstance.Store(true) },
+		GotConn: func(httptrace.GotConnInfo) {
+			e.hasConnected.Store(true)
+			e.isAtInstance.Store(false)
+		},
+		TLSHandshakeDone: func(_ tls.ConnectionState, err error) { e.handshakeError.Store(&err) },
+		WroteHeaders:     func() { e.isAtInstance.Store(true) },
 	}))
 	if !hasBody(request) {
 		return observed
@@ -98,6 +106,16 @@ func (e *exchange) observe(request *http.Request) *http.Request {
 		observed.GetBody = func() (io.ReadCloser, error) { return observeBody(request.GetBody()) }
 	}
 	return observed
+}
+
+// isUnsent reports whether the exchange has failed before the instance could receive the request.
+func (e *exchange) isUnsent(failure error) bool {
+	if network, ok := errors.AsType[*net.OpError](failure); ok && network.Op == "dial" {
+		return true
+	}
+	// The request may have taken another connection while its own handshake was running.
+	handshake := e.handshakeError.Load()
+	return handshake != nil && errors.Is(failure, *handshake) && !e.hasConnected.Load()
 }
 
 // fail ends an exchange that has no good response.
@@ -212,9 +230,21 @@ type download struct {
 	// mayBeQuiet is set if silence is no stall.
 	mayBeQuiet   bool
 	longestPause time.Duration
+
+	isReading atomic.Bool
+	// stopWatching detaches the download from its context, which may live much longer.
+	stopWatching func() bool
+}
+
+// endIfAbandoned ends the call with its context. A running read has precedence, because it can detect a stall.
+func (d *download) endIfAbandoned() {
+	if d.ctx.Err() != nil && !d.isReading.Load() {
+		d.pick.Done(nil)
+	}
 }
 
 func (d *download) Read(buffer []byte) (int, error) {
+	d.isReading.Store(true)
 	begun := time.Now()
 	count, err := d.ReadCloser.Read(buffer)
 	pause := time.Since(begun)
@@ -232,10 +262,17 @@ func (d *download) Read(buffer []byte) (int, error) {
 	default:
 		d.pick.Done(nil)
 	}
+
+	if err != nil {
+		d.stopWatching()
+	}
+	d.isReading.Store(false)
+	d.endIfAbandoned()
 	return count, err
 }
 
 func (d *download) Close() error {
+	d.stopWatching()
 	// The result comes first, because the close makes a concurrent read fail.
 	d.pick.Done(nil)
 	return d.ReadCloser.Close()

@@ -2,14 +2,15 @@
 //
 // A request that receives no response goes to another instance, but only if that is safe:
 //
-//   - No connection was established, so the request was not sent.
+//   - The connection or its TLS handshake failed, so the request was not sent.
 //   - Its method is GET, HEAD, OPTIONS or TRACE, or it has the header Idempotency-Key.
 //
 // A request with a body also needs GetBody, which [http.NewRequest] sets for bodies in memory. A response is never
 // retried.
 //
 // An instance has failed if it sends no response or a status from 500, or if it cuts or stalls the body. The caller's own
-// headers, body, slowness or cancellation do not count against it. A call is open until its body is read or closed.
+// headers, body, slowness or cancellation do not count against it. A call is open until its body is read or closed,
+// or its context ends.
 //
 // In a reverse proxy, give each request a deadline. The timeout of the proxy's own client arrives as a cancellation, so
 // it never excludes an instance that hangs.
@@ -36,6 +37,9 @@ const (
 	handshakeTimeout = 10 * time.Second
 	idleTimeout      = 90 * time.Second
 	idlePerInstance  = 16
+	// A timeout ends only one stream of HTTP/2, so without pings a dead connection stays in use.
+	pingInterval = 10 * time.Second
+	pingTimeout  = 5 * time.Second
 )
 
 // Transport is an [http.RoundTripper] for one service. It is safe for concurrent use.
@@ -57,7 +61,8 @@ func WithAttempts(attempts int) Option {
 // WithBase sets the transport to the instances. Its requests have an instance in the URL, and the service in Host.
 //
 // The default uses no proxy, and requires certificates for the name of the service. With TLS, set ServerName in your
-// transport too. Otherwise it accepts the certificate of any host that a record names.
+// transport too. Otherwise it accepts the certificate of any host that a record names. With HTTP/2, set
+// HTTP2.SendPingTimeout, or a dead connection stays in use.
 //
 // If a transport without support for net/http/httptrace returns an error, only a network error or a timeout counts as a
 // failure of the instance.
@@ -100,6 +105,7 @@ func defaultBase(service string) http.RoundTripper {
 		TLSClientConfig:     &tls.Config{ServerName: service},
 		TLSHandshakeTimeout: handshakeTimeout,
 		ForceAttemptHTTP2:   true,
+		HTTP2:               &http.HTTP2Config{SendPingTimeout: pingInterval, PingTimeout: pingTimeout},
 		IdleConnTimeout:     idleTimeout,
 		MaxIdleConnsPerHost: idlePerInstance,
 	}
@@ -135,12 +141,15 @@ func (t *Transport) RoundTrip(request *http.Request) (*http.Response, error) {
 	attempt := request.Clone(ctx)
 	tries := map[string]int{}
 	for {
-		response, failure := send(t.base, attempt, pick)
+		e := &exchange{ctx: ctx, pick: pick, begun: time.Now()}
+		response, failure := e.send(t.base, attempt)
 		if failure == nil {
+			// Response.Location resolves against this URL, which must name the service.
+			response.Request = request
 			return response, nil
 		}
 		tries[pick.Addr()]++
-		if len(tries) == t.attempts || ctx.Err() != nil || !isSafeToRetry(request, failure) {
+		if len(tries) == t.attempts || ctx.Err() != nil || !isSafeToRetry(request, e.isUnsent(failure)) {
 			return nil, failure
 		}
 
@@ -167,11 +176,11 @@ func (t *Transport) pickUntried(ctx context.Context, tries map[string]int) *regi
 	return pick
 }
 
-func isSafeToRetry(request *http.Request, failure error) bool {
+func isSafeToRetry(request *http.Request, isUnsent bool) bool {
 	if hasBody(request) && request.GetBody == nil {
 		return false
 	}
-	if network, ok := errors.AsType[*net.OpError](failure); ok && network.Op == "dial" {
+	if isUnsent {
 		return true
 	}
 
