@@ -66,10 +66,13 @@ func fieldsOf(outer reflect.Type) []field {
 
 // checkTags rejects a tag config that would have no effect, in any struct that a configuration can reach.
 func checkTags(model reflect.Type, visited map[reflect.Type]bool) error {
-	if visited[model] || parsesItself(model) {
+	if visited[model] {
 		return nil
 	}
 	visited[model] = true
+	if parsesItself(model) {
+		return refuseTags(reflect.StructField{Type: model}, "its outer type parses itself", map[reflect.Type]bool{})
+	}
 
 	switch model.Kind() {
 	case reflect.Pointer, reflect.Slice, reflect.Array, reflect.Map:
@@ -80,20 +83,74 @@ func checkTags(model reflect.Type, visited map[reflect.Type]bool) error {
 				return err
 			}
 		}
+		return checkShadowed(model, nil, fieldsOf(model), nil)
 	}
 	return nil
 }
 
-func checkField(declared reflect.StructField, visited map[reflect.Type]bool) error {
-	inner := declared.Type
-	isPointer := inner.Kind() == reflect.Pointer
-	if isPointer {
+// checkShadowed rejects the tags of each field whose name another field has taken. The index leads to the model
+// through its parents, which embed it.
+func checkShadowed(model reflect.Type, index []int, used []field, parents []reflect.Type) error {
+	if slices.Contains(parents, model) {
+		return nil
+	}
+	for declared := range model.Fields() {
+		path := slices.Concat(index, declared.Index)
+		isUsed := slices.ContainsFunc(used, func(f field) bool { return slices.Equal(f.index, path) })
+
+		var err error
+		switch inner, isInlined, takesValue := roleOf(declared); {
+		case isInlined:
+			err = checkShadowed(inner, path, used, append(parents, model))
+		case takesValue && !isUsed:
+			err = refuseTags(declared, "another field has taken the name "+declared.Name, map[reflect.Type]bool{})
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// refuseTags rejects any tag config on or within a field.
+func refuseTags(declared reflect.StructField, reason string, visited map[reflect.Type]bool) error {
+	if declared.Tag.Get("config") != "" {
+		return store.Invalid("tag config has no effect because %s, remove the tag field=%q", reason, declared.Name)
+	}
+	if visited[declared.Type] {
+		return nil
+	}
+	visited[declared.Type] = true
+
+	switch declared.Type.Kind() {
+	case reflect.Pointer, reflect.Slice, reflect.Array, reflect.Map:
+		return refuseTags(reflect.StructField{Type: declared.Type.Elem()}, reason, visited)
+	case reflect.Struct:
+		for inner := range declared.Type.Fields() {
+			if err := refuseTags(inner, reason, visited); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// roleOf returns the type of a field without its pointer, and how the field takes part in a configuration.
+func roleOf(declared reflect.StructField) (inner reflect.Type, isInlined, takesValue bool) {
+	inner = declared.Type
+	if inner.Kind() == reflect.Pointer {
 		inner = inner.Elem()
 	}
 	jsonTag := declared.Tag.Get("json")
 	tagName, _, _ := strings.Cut(jsonTag, ",")
-	isInlined := declared.Anonymous && tagName == "" && inner.Kind() == reflect.Struct
-	takesValue := declared.IsExported() && jsonTag != "-" && !isInlined
+	isInlined = declared.Anonymous && tagName == "" && inner.Kind() == reflect.Struct
+	takesValue = declared.IsExported() && jsonTag != "-" && !isInlined
+	return inner, isInlined, takesValue
+}
+
+func checkField(declared reflect.StructField, visited map[reflect.Type]bool) error {
+	inner, isInlined, takesValue := roleOf(declared)
+	isPointer := declared.Type.Kind() == reflect.Pointer
 
 	switch tag := declared.Tag.Get("config"); {
 	case tag != "" && tag != "required":

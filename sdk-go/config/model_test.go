@@ -161,9 +161,33 @@ func TestAMisspeltTagIsRefusedAtAnyDepth(t *testing.T) {
 	contains(t, fmt.Sprint(err), `field="Host" tag="requird"`)
 }
 
+type selfParsed struct {
+	Parsed int `config:"required"`
+}
+
+func (*selfParsed) UnmarshalJSON([]byte) error { return nil }
+
 func TestAFieldThatCannotWorkAsDeclaredIsRefused(t *testing.T) {
+	type first struct{ Port int }
+	type second struct {
+		Port int `config:"required"`
+	}
+	type outer struct {
+		Section struct {
+			Deep int `config:"required"`
+		}
+	}
 	for name, value := range map[string]any{
-		"shop": struct{ *shop }{},
+		"shop":   struct{ *shop }{},
+		"Parsed": struct{ List []selfParsed }{},
+		"Port": struct {
+			first
+			second
+		}{},
+		"Deep": struct {
+			outer
+			Section int
+		}{},
 		"Common": struct {
 			Common `config:"required"`
 		}{},
