@@ -3,6 +3,7 @@ package store
 import (
 	"log/slog"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -37,7 +38,29 @@ type outageLog struct {
 	lastFailed   time.Time
 	failingSince map[*member]time.Time
 	// loggedStart is zero unless an outage is logged.
-	loggedStart time.Time
+	loggedStart  time.Time
+	loggedCauses []causeKind
+}
+
+// causeKind groups the causes of an outage by their remedy. Their texts vary too much to log each of them.
+type causeKind int
+
+const (
+	causeOther causeKind = iota
+	causeCertificate
+	causeHandshake
+)
+
+// kindOfCause reads the text, because gRPC does not keep the type of a connection's error.
+func kindOfCause(cause error) causeKind {
+	switch text := cause.Error(); {
+	case strings.Contains(text, "x509: "):
+		return causeCertificate
+	case strings.Contains(text, "tls: "):
+		return causeHandshake
+	default:
+		return causeOther
+	}
 }
 
 func latest(times ...time.Time) time.Time { return slices.MaxFunc(times, time.Time.Compare) }
@@ -49,6 +72,10 @@ func (o *outageLog) failed(m *member, members []*member, sent time.Time, cause e
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if !o.loggedStart.IsZero() {
+		if kind := kindOfCause(cause); !slices.Contains(o.loggedCauses, kind) {
+			o.loggedCauses = append(o.loggedCauses, kind)
+			o.logger.Warn("store still unavailable, the cause has changed", "error", cause)
+		}
 		return
 	}
 
@@ -70,6 +97,7 @@ func (o *outageLog) failed(m *member, members []*member, sent time.Time, cause e
 	}
 	if time.Since(start) >= loggedAfter {
 		o.loggedStart = start
+		o.loggedCauses = []causeKind{kindOfCause(cause)}
 		o.logger.Warn("store unavailable, retrying", "error", cause)
 	}
 }
