@@ -19,7 +19,7 @@ impl Context {
     pub async fn store(&self) -> Result<Client> {
         // The library waits for a late token in that file, and only its log shows why a command is silent.
         if self.connect.password_file.is_some() {
-            log_warnings()?;
+            log_warnings();
         }
         self.connect.store().await
     }

@@ -55,7 +55,9 @@ fn main() -> ExitCode {
         folkmoot_server::pretend_next_format();
     }
 
-    match run(env::args_os().collect()) {
+    let outcome = run(env::args_os().collect());
+    output::stderr::flush();
+    match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
             if !failure.message().is_empty() {

@@ -41,6 +41,14 @@ pub fn init(config: &Config) -> Result<(), String> {
     Ok(())
 }
 
+/// Installs a log output that passes each warning or error to `write`, as one line of text. Has no effect if the process
+/// already has one.
+pub fn init_warnings(write: fn(&[u8])) {
+    let layer =
+        LineLayer { level: Level::WARN, format: LogFormat::Console, outputs: vec![Output::Function(write)] };
+    let _ = tracing_subscriber::registry().with(layer).try_init();
+}
+
 /// Target of the events with the level `fatal`, which `tracing` lacks.
 const FATAL: &str = "folkmoot::fatal";
 
@@ -64,6 +72,7 @@ enum Output {
     Stdout,
     File(File),
     Rotated(RotatedFile),
+    Function(fn(&[u8])),
 }
 
 impl Output {
@@ -96,6 +105,10 @@ impl Output {
                 file.write_all(line)
             }
             Self::Rotated(file) => file.write(line),
+            Self::Function(write) => {
+                write(line);
+                Ok(())
+            }
         }
     }
 }

@@ -105,7 +105,7 @@ impl LocksArgs {
     pub(super) async fn run(self, context: &Context) -> Result<()> {
         let store = context.store().await?;
         let locks = if self.recorded {
-            log_warnings()?;
+            log_warnings();
             let recipes = store.recipes(&self.prefix).await?;
             let ranges = recipes.iter().map(|(name, _)| Keys::prefix(format!("{name}/"))).collect();
             store.locks_in(ranges, usize::MAX).await?

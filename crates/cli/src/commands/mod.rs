@@ -8,7 +8,7 @@ use clap::Subcommand;
 use crate::context::Context;
 use crate::conventions::conventions;
 use crate::failure::Result;
-use crate::output::log_warnings;
+use crate::output::{log_warnings, stderr};
 
 pub mod auth;
 pub mod backup;
@@ -120,7 +120,8 @@ impl ClientCommand {
     pub async fn run(self, context: &Context) -> Result<()> {
         // The library retries through an outage, so only its log shows one.
         if self.is_long_running() && conventions().logs_warnings {
-            log_warnings()?;
+            stderr::start_thread()?;
+            log_warnings();
         }
 
         match self {

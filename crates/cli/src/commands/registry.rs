@@ -222,7 +222,7 @@ impl RegistryArgs {
                 args.keep(context, registration, &mut stop_requests).await
             }
             RegistryCommand::List { all_namespaces: true, .. } => {
-                log_warnings()?;
+                log_warnings();
                 let services = context.store().await?.service_summaries().await?;
                 if services.is_empty() {
                     note("no services in any namespace");
@@ -230,7 +230,7 @@ impl RegistryArgs {
                 print_services(context, &services)
             }
             RegistryCommand::List { service: None, .. } => {
-                log_warnings()?;
+                log_warnings();
                 let services = registry.await?.summaries().await?;
                 if services.is_empty() {
                     note_no_services(context, &namespace).await?;

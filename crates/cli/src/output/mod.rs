@@ -6,17 +6,17 @@
 
 use std::io::{self, Write as _};
 
-use folkmoot_server::config::{Config, LogFormat, LogLevel};
 use serde_json::Value;
 
 use crate::conventions::conventions;
-use crate::failure::{Failure, Result};
+use crate::failure::Result;
 use crate::output::fields::Fields;
 
 pub mod fields;
 pub mod json;
 pub mod list;
 pub mod plain;
+pub mod stderr;
 pub mod table;
 
 /// Most names that explain an empty result.
@@ -37,8 +37,7 @@ pub enum Format {
 
 /// Prints a line to standard error.
 pub fn note(text: &str) {
-    // Ignore write errors: if stderr is closed, there is nowhere to report them.
-    let _ = writeln!(io::stderr(), "{text}");
+    stderr::write(format!("{text}\n").as_bytes());
 }
 
 /// Prints `fact` about an empty result to standard error, followed by `kind=` and the names that do exist. If `names`
@@ -54,9 +53,8 @@ pub fn note_empty(fact: &str, kind: &str, names: folkmoot_client::Result<Vec<Str
 }
 
 /// Writes the warnings of the library to standard error. It reports outages and failed runs only there.
-pub fn log_warnings() -> Result<()> {
-    let log = Config { log_level: LogLevel::Warn, log_format: LogFormat::Console, ..Config::default() };
-    folkmoot_server::log::init(&log).map_err(Failure::new)
+pub fn log_warnings() {
+    folkmoot_server::log::init_warnings(stderr::write);
 }
 
 /// Prints a prompt to standard error, so that standard output holds only results. etcdctl uses standard output.

@@ -1,6 +1,9 @@
 //! A command that waits or follows reports an outage, and outlasts it.
 
 use std::fs;
+use std::io::Write as _;
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 
@@ -36,6 +39,27 @@ fn a_waiter_that_loses_its_session_queues_again_except_as_etcdctl() {
         assert_eq!(waiter.wait().code(), Some(code), "{name}");
         assert_eq!(waiter.errors().contains("\twarn\t"), name == "folkmoot");
     }
+}
+
+#[test]
+fn a_full_standard_error_does_not_stop_a_command() {
+    let server = Server::start();
+    let mut holder = server.spawn(["lock", "l"]);
+    let held = holder.lines().next();
+
+    let (_unread, mut full) = UnixStream::pair().expect("has sockets");
+    full.set_nonblocking(true).expect("is open");
+    while full.write(b"x").is_ok() {}
+    full.set_nonblocking(false).expect("is open");
+    let mut command = server.command(["lock", "l", "true"]);
+    let mut waiter = command.stderr(OwnedFd::from(full)).spawn().expect("starts");
+
+    // The waiter logs the loss of its session.
+    let key = waiter_behind(&server, &held);
+    server.text(["lease", "revoke", key.strip_prefix("l/").expect("names the lease")]);
+    server.text(["del", &held]);
+    eventually("the exit", || waiter.try_wait().expect("is a child").is_some());
+    assert!(waiter.wait().expect("has exited").success());
 }
 
 #[test]

@@ -69,7 +69,7 @@ impl DiffArgs {
 
     /// Prints how the namespace differs from `base`, and returns whether their items are equal.
     async fn compare_namespaces(&self, context: &Context, base: &str) -> Result<bool> {
-        log_warnings()?;
+        log_warnings();
         let store = context.store().await?;
         let config = store.config(&self.namespace);
         let changes = config.diff_against(&store.config(base), self.secrets.show_secrets).await?;

@@ -126,7 +126,7 @@ Examples:
 
 impl EncryptionCommand {
     pub async fn run(self, context: &Context) -> Result<()> {
-        log_warnings()?;
+        log_warnings();
         let printer = context.printer;
         match self {
             Self::Keygen { file, post_quantum } => {

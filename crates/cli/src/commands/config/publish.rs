@@ -234,7 +234,7 @@ pub(super) struct ChangeArgs {
 
 impl PublishCommand {
     pub async fn run(self, context: &Context) -> Result<()> {
-        log_warnings()?;
+        log_warnings();
         let store = context.store().await?;
         match self {
             Self::Set { namespace, path, value, file, change } => {

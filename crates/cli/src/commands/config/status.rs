@@ -48,7 +48,7 @@ impl StatusCommand {
                 context.printer.print_list(titles, releases.iter().map(release_row), || json!(releases))
             }
             Self::Readers { namespace } => {
-                log_warnings()?;
+                log_warnings();
                 let readers = store.config(namespace).readers().await?;
                 if readers.is_empty() {
                     note_missing(&store, "readers that report").await;
