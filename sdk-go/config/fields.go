@@ -115,7 +115,7 @@ func checkShadowed(model reflect.Type, index []int, used []field, parents []refl
 // refuseTags rejects any tag config on or within a field.
 func refuseTags(declared reflect.StructField, reason string, visited map[reflect.Type]bool) error {
 	if declared.Tag.Get("config") != "" {
-		return store.Invalid("tag config has no effect because %s, remove the tag field=%q", reason, declared.Name)
+		return store.Invalid("tag config has no effect because %s, change the field or remove the tag field=%q", reason, declared.Name)
 	}
 	if visited[declared.Type] {
 		return nil

@@ -37,9 +37,9 @@ const (
 	handshakeTimeout = 10 * time.Second
 	idleTimeout      = 90 * time.Second
 	idlePerInstance  = 16
-	// A timeout ends only one stream of HTTP/2, so without pings a dead connection stays in use.
-	pingInterval = 10 * time.Second
-	pingTimeout  = 5 * time.Second
+	// Pings end the calls without a deadline on a dead connection. A gRPC server permits one in five minutes.
+	pingInterval = 6 * time.Minute
+	pingTimeout  = time.Minute
 )
 
 // Transport is an [http.RoundTripper] for one service. It is safe for concurrent use.
@@ -48,6 +48,7 @@ type Transport struct {
 	base       http.RoundTripper
 	otherHosts http.RoundTripper
 	attempts   int
+	silences   silences
 }
 
 // Option is an option of [New].
@@ -61,8 +62,7 @@ func WithAttempts(attempts int) Option {
 // WithBase sets the transport to the instances. Its requests have an instance in the URL, and the service in Host.
 //
 // The default uses no proxy, and requires certificates for the name of the service. With TLS, set ServerName in your
-// transport too. Otherwise it accepts the certificate of any host that a record names. With HTTP/2, set
-// HTTP2.SendPingTimeout, or a dead connection stays in use.
+// transport too. Otherwise it accepts the certificate of any host that a record names.
 //
 // If a transport without support for net/http/httptrace returns an error, only a network error or a timeout counts as a
 // failure of the instance.
@@ -141,8 +141,14 @@ func (t *Transport) RoundTrip(request *http.Request) (*http.Response, error) {
 	attempt := request.Clone(ctx)
 	tries := map[string]int{}
 	for {
+		// No later request uses the connection of this one, and running calls continue. An upgrade needs its own header.
+		if attempt.Header.Get("Upgrade") == "" && t.silences.takeOverdue(pick.Addr()) {
+			attempt.Close = true
+		}
+
 		e := &exchange{ctx: ctx, pick: pick, begun: time.Now()}
 		response, failure := e.send(t.base, attempt)
+		t.silences.record(pick.Addr(), failure == nil)
 		if failure == nil {
 			// Response.Location resolves against this URL, which must name the service.
 			response.Request = request
