@@ -40,6 +40,9 @@ const (
 	// Pings end the calls without a deadline on a dead connection. A gRPC server permits one in five minutes.
 	pingInterval = 6 * time.Minute
 	pingTimeout  = time.Minute
+	// A blocked write of HTTP/2 stops all requests of its connection, also the one that would replace it. A slow handler
+	// blocks no write, because flow control stops its upload first.
+	writeTimeout = 30 * time.Second
 )
 
 // Transport is an [http.RoundTripper] for one service. It is safe for concurrent use.
@@ -62,7 +65,8 @@ func WithAttempts(attempts int) Option {
 // WithBase sets the transport to the instances. Its requests have an instance in the URL, and the service in Host.
 //
 // The default uses no proxy, and requires certificates for the name of the service. With TLS, set ServerName in your
-// transport too. Otherwise it accepts the certificate of any host that a record names.
+// transport too. Otherwise it accepts the certificate of any host that a record names. With HTTP/2, set
+// HTTP2.WriteByteTimeout, or a blocked upload keeps a dead connection in use.
 //
 // If a transport without support for net/http/httptrace returns an error, only a network error or a timeout counts as a
 // failure of the instance.
@@ -105,7 +109,7 @@ func defaultBase(service string) http.RoundTripper {
 		TLSClientConfig:     &tls.Config{ServerName: service},
 		TLSHandshakeTimeout: handshakeTimeout,
 		ForceAttemptHTTP2:   true,
-		HTTP2:               &http.HTTP2Config{SendPingTimeout: pingInterval, PingTimeout: pingTimeout},
+		HTTP2:               &http.HTTP2Config{SendPingTimeout: pingInterval, PingTimeout: pingTimeout, WriteByteTimeout: writeTimeout},
 		IdleConnTimeout:     idleTimeout,
 		MaxIdleConnsPerHost: idlePerInstance,
 	}
@@ -141,14 +145,8 @@ func (t *Transport) RoundTrip(request *http.Request) (*http.Response, error) {
 	attempt := request.Clone(ctx)
 	tries := map[string]int{}
 	for {
-		// No later request uses the connection of this one, and running calls continue. An upgrade needs its own header.
-		if attempt.Header.Get("Upgrade") == "" && t.silences.takeOverdue(pick.Addr()) {
-			attempt.Close = true
-		}
-
 		e := &exchange{ctx: ctx, pick: pick, begun: time.Now()}
-		response, failure := e.send(t.base, attempt)
-		t.silences.record(pick.Addr(), failure == nil)
+		response, failure := t.send(e, attempt)
 		if failure == nil {
 			// Response.Location resolves against this URL, which must name the service.
 			response.Request = request
@@ -168,6 +166,22 @@ func (t *Transport) RoundTrip(request *http.Request) (*http.Response, error) {
 			return nil, errors.Join(failure, err)
 		}
 	}
+}
+
+// send makes one attempt, and retires its connection if that may be dead.
+func (t *Transport) send(e *exchange, attempt *http.Request) (*http.Response, error) {
+	// An upgrade has a connection of its own, which shows nothing about the shared one.
+	if attempt.Header.Get("Upgrade") != "" {
+		return e.send(t.base, attempt)
+	}
+
+	if t.silences.takeOverdue(e.pick.Addr()) {
+		// No later request uses the connection of this one. Running calls continue.
+		attempt.Close = true
+	}
+	response, err := e.send(t.base, attempt)
+	t.silences.record(e.pick.Addr(), err == nil)
+	return response, err
 }
 
 func (t *Transport) pickUntried(ctx context.Context, tries map[string]int) *registry.Pick {
