@@ -42,7 +42,7 @@ const (
 	pingTimeout  = time.Minute
 	// A blocked write of HTTP/2 stops all requests of its connection, also the one that would replace it. A slow handler
 	// blocks no write, because flow control stops its upload first.
-	writeTimeout = 30 * time.Second
+	writeTimeout = time.Minute
 )
 
 // Transport is an [http.RoundTripper] for one service. It is safe for concurrent use.
@@ -105,7 +105,7 @@ func New(instances *registry.Balancer, options ...Option) (*Transport, error) {
 
 func defaultBase(service string) http.RoundTripper {
 	return &http.Transport{
-		DialContext:         (&net.Dialer{Timeout: dialTimeout}).DialContext,
+		DialContext:         (&net.Dialer{Timeout: dialTimeout, Control: limitUnsent}).DialContext,
 		TLSClientConfig:     &tls.Config{ServerName: service},
 		TLSHandshakeTimeout: handshakeTimeout,
 		ForceAttemptHTTP2:   true,
