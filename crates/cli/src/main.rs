@@ -55,11 +55,14 @@ fn main() -> ExitCode {
         folkmoot_server::pretend_next_format();
     }
 
-    let outcome = run(env::args_os().collect());
-    output::stderr::flush();
-    match outcome {
-        Ok(()) => ExitCode::SUCCESS,
+    match run(env::args_os().collect()) {
+        Ok(()) => {
+            output::stderr::flush_briefly();
+            ExitCode::SUCCESS
+        }
         Err(failure) => {
+            // The last notes may be the only explanation.
+            output::stderr::flush();
             if !failure.message().is_empty() {
                 // Ignore write errors: if stderr is closed, there is nowhere to report them.
                 let _ = writeln!(io::stderr(), "Error: {}", failure.message());

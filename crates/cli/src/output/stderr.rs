@@ -54,8 +54,13 @@ pub fn write(line: &[u8]) {
     }
 }
 
-/// Gives the queued lines a last moment before the process exits.
+/// Waits until all lines are written.
 pub fn flush() {
+    CHANGED.wait_while(&mut QUEUE.lock(), |queue| queue.is_busy);
+}
+
+/// Gives the queued lines a last moment before the process exits.
+pub fn flush_briefly() {
     CHANGED.wait_while_for(&mut QUEUE.lock(), |queue| queue.is_busy, EXIT_WAIT);
 }
 
