@@ -94,6 +94,10 @@ def play_all(plans: list[Plan], stage: Stage, jobs: int) -> Counter[Violation]:
         while not results.ready():
             stage.pulse.beat(stage.member)
 
+        # The end of the block sends SIGTERM, which a worker misses if it is just beginning to wait for a task.
+        pool.close()
+        pool.join()
+
     violations: Counter[Violation] = Counter()
     counts: Counter[str] = Counter()
     for story_violations, story_counts in results.get():
