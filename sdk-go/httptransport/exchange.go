@@ -35,6 +35,7 @@ type exchange struct {
 	// isAtInstance is false while the base transport checks and encodes the headers of the request.
 	isAtInstance   atomic.Bool
 	hasConnected   atomic.Bool
+	isReused       atomic.Bool
 	handshakeError atomic.Pointer[error]
 	// upload is nil for a request without a body.
 	upload atomic.Pointer[upload]
@@ -85,7 +86,8 @@ func (e *exchange) send(base http.RoundTripper, request *http.Request) (*http.Re
 func (e *exchange) observe(request *http.Request) *http.Request {
 	observed := request.WithContext(httptrace.WithClientTrace(e.ctx, &httptrace.ClientTrace{
 		GetConn: func(string) { e.isAtInstance.Store(true) },
-		GotConn: func(httptrace.GotConnInfo) {
+		GotConn: func(connection httptrace.GotConnInfo) {
+			e.isReused.Store(connection.Reused)
 			e.hasConnected.Store(true)
 			e.isAtInstance.Store(false)
 		},

@@ -40,9 +40,6 @@ const (
 	// Pings end the calls without a deadline on a dead connection. A gRPC server permits one in five minutes.
 	pingInterval = 6 * time.Minute
 	pingTimeout  = time.Minute
-	// A blocked write of HTTP/2 stops all requests of its connection, also the one that would replace it. A slow handler
-	// blocks no write, because flow control stops its upload first.
-	writeTimeout = time.Minute
 )
 
 // Transport is an [http.RoundTripper] for one service. It is safe for concurrent use.
@@ -104,15 +101,15 @@ func New(instances *registry.Balancer, options ...Option) (*Transport, error) {
 }
 
 func defaultBase(service string) http.RoundTripper {
-	return &http.Transport{
-		DialContext:         (&net.Dialer{Timeout: dialTimeout, Control: limitUnsent}).DialContext,
+	return newPools(&http.Transport{
+		DialContext:         (&net.Dialer{Timeout: dialTimeout}).DialContext,
 		TLSClientConfig:     &tls.Config{ServerName: service},
 		TLSHandshakeTimeout: handshakeTimeout,
 		ForceAttemptHTTP2:   true,
-		HTTP2:               &http.HTTP2Config{SendPingTimeout: pingInterval, PingTimeout: pingTimeout, WriteByteTimeout: writeTimeout},
+		HTTP2:               &http.HTTP2Config{SendPingTimeout: pingInterval, PingTimeout: pingTimeout},
 		IdleConnTimeout:     idleTimeout,
 		MaxIdleConnsPerHost: idlePerInstance,
-	}
+	})
 }
 
 // RoundTrip sends the request to an instance. Without a usable one, the error is folkmoot.ErrNoInstances.
@@ -176,11 +173,19 @@ func (t *Transport) send(e *exchange, attempt *http.Request) (*http.Response, er
 	}
 
 	if t.silences.takeOverdue(e.pick.Addr()) {
-		// No later request uses the connection of this one. Running calls continue.
-		attempt.Close = true
+		if own, isDefault := t.base.(*pools); isDefault {
+			own.retire(e.pick.Addr())
+		} else {
+			// No later request uses the connection of this one. Running calls continue.
+			attempt.Close = true
+		}
 	}
 	response, err := e.send(t.base, attempt)
-	t.silences.record(e.pick.Addr(), err == nil)
+
+	// A handshake may have used up the time of a request. A replacement would make the next one fail likewise.
+	if err == nil || e.isReused.Load() {
+		t.silences.record(e.pick.Addr(), err == nil)
+	}
 	return response, err
 }
 

@@ -1,0 +1,49 @@
+package httptransport
+
+import (
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"testing"
+)
+
+func TestARetiredPoolGetsNoNewCallAndFinishesItsRunningOnes(t *testing.T) {
+	mayEnd := make(chan struct{})
+	server := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		w.Header().Set("Peer", r.RemoteAddr)
+		w.(http.Flusher).Flush()
+		select {
+		case <-mayEnd:
+		case <-r.Context().Done():
+		}
+	}))
+	server.EnableHTTP2 = true
+	server.StartTLS()
+	t.Cleanup(server.Close)
+
+	base := newPools(server.Client().Transport.(*http.Transport))
+	t.Cleanup(base.CloseIdleConnections)
+	call := func() *http.Response {
+		response, err := (&http.Client{Transport: base}).Get(server.URL)
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { response.Body.Close() })
+		return response
+	}
+
+	running := call()
+	firstPeer := running.Header.Get("Peer")
+	if call().Header.Get("Peer") != firstPeer {
+		t.Error("two calls share no connection")
+	}
+	base.retire(server.Listener.Addr().String())
+	if call().Header.Get("Peer") == firstPeer {
+		t.Error("a call has used the retired connection")
+	}
+
+	close(mayEnd)
+	if _, err := io.ReadAll(running.Body); err != nil {
+		t.Error(err)
+	}
+}
