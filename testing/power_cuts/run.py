@@ -105,6 +105,10 @@ def run_all(plans: Sequence[Plan], options: argparse.Namespace) -> list[Result]:
             result = finished.next(_SCENARIO_SECONDS_MAX)
             print(describe(result), flush=True)
             results.append(result)
+
+        # A worker that is just beginning to wait for a task would miss that signal.
+        pool.close()
+        pool.join()
     return results
 
 
