@@ -22,6 +22,8 @@ const (
 	callerDelayMin = 100 * time.Millisecond
 	// stallFactor is the ratio of a stall to the longest earlier pause of a stream.
 	stallFactor = 2
+	// connectShareDivisor gives the fraction (1/n) of its time in which a request must get its connection to test it.
+	connectShareDivisor = 20
 )
 
 var errServer = errors.New("instance responded with a server error")
@@ -35,8 +37,9 @@ type exchange struct {
 	// isAtInstance is false while the base transport checks and encodes the headers of the request.
 	isAtInstance   atomic.Bool
 	hasConnected   atomic.Bool
-	isReused       atomic.Bool
 	handshakeError atomic.Pointer[error]
+	// connectTime is the time.Duration for which the request has waited for its connection.
+	connectTime atomic.Int64
 	// upload is nil for a request without a body.
 	upload atomic.Pointer[upload]
 	// waited is the time for which the caller has waited for the response, including the reads of its body.
@@ -86,8 +89,8 @@ func (e *exchange) send(base http.RoundTripper, request *http.Request) (*http.Re
 func (e *exchange) observe(request *http.Request) *http.Request {
 	observed := request.WithContext(httptrace.WithClientTrace(e.ctx, &httptrace.ClientTrace{
 		GetConn: func(string) { e.isAtInstance.Store(true) },
-		GotConn: func(connection httptrace.GotConnInfo) {
-			e.isReused.Store(connection.Reused)
+		GotConn: func(httptrace.GotConnInfo) {
+			e.connectTime.Store(int64(time.Since(e.begun)))
 			e.hasConnected.Store(true)
 			e.isAtInstance.Store(false)
 		},
@@ -118,6 +121,12 @@ func (e *exchange) isUnsent(failure error) bool {
 	// The request may have taken another connection while its own handshake was running.
 	handshake := e.handshakeError.Load()
 	return handshake != nil && errors.Is(failure, *handshake) && !e.hasConnected.Load()
+}
+
+// hasTestedConnection reports whether the request has spent nearly all its time on a connection. Otherwise a handshake
+// may have caused its timeout, and a new connection would make the next request fail likewise.
+func (e *exchange) hasTestedConnection() bool {
+	return e.hasConnected.Load() && time.Duration(e.connectTime.Load()) <= e.waited/connectShareDivisor
 }
 
 // fail ends an exchange that has no good response.

@@ -5,7 +5,23 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"testing"
+	"time"
 )
+
+func TestARequestThatWaitsForAHandshakeDoesNotTestItsConnection(t *testing.T) {
+	e := &exchange{waited: time.Second}
+	if e.hasTestedConnection() {
+		t.Error("without a connection")
+	}
+
+	e.hasConnected.Store(true)
+	for connectTime, want := range map[time.Duration]bool{time.Millisecond: true, time.Second / 2: false} {
+		e.connectTime.Store(int64(connectTime))
+		if e.hasTestedConnection() != want {
+			t.Errorf("connectTime=%v, want %v", connectTime, want)
+		}
+	}
+}
 
 func TestARetiredPoolGetsNoNewCallAndFinishesItsRunningOnes(t *testing.T) {
 	mayEnd := make(chan struct{})

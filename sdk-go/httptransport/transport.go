@@ -181,9 +181,7 @@ func (t *Transport) send(e *exchange, attempt *http.Request) (*http.Response, er
 		}
 	}
 	response, err := e.send(t.base, attempt)
-
-	// A handshake may have used up the time of a request. A replacement would make the next one fail likewise.
-	if err == nil || e.isReused.Load() {
+	if err == nil || e.hasTestedConnection() {
 		t.silences.record(e.pick.Addr(), err == nil)
 	}
 	return response, err
