@@ -5,6 +5,7 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"testing"
+	"testing/synctest"
 	"time"
 )
 
@@ -20,6 +21,29 @@ func TestARequestThatWaitsForAHandshakeDoesNotTestItsConnection(t *testing.T) {
 		if e.hasTestedConnection() != want {
 			t.Errorf("connectTime=%v, want %v", connectTime, want)
 		}
+	}
+}
+
+func TestAReplacementNeverCausesTheNextOne(t *testing.T) {
+	for _, period := range []time.Duration{silenceMax, warmUp / 2, warmUp, time.Hour} {
+		synctest.Test(t, func(t *testing.T) {
+			var s silences
+			for range 2 {
+				s.record("a", time.Now(), false)
+				replacements := 0
+				for range 2 * warmUp / silenceMax {
+					time.Sleep(period)
+					isCold := s.takeOverdue("a")
+					s.record("a", time.Now(), !isCold)
+					if isCold {
+						replacements++
+					}
+				}
+				if replacements != 1 {
+					t.Errorf("period=%v replacements=%d, want 1", period, replacements)
+				}
+			}
+		})
 	}
 }
 

@@ -6,8 +6,10 @@ import (
 )
 
 const (
-	// silenceMax also limits the rate of new connections to an instance that is only slow.
 	silenceMax = time.Second
+	// warmUp is the time after a replacement in which a failure may come from its handshake, and so must not cause the
+	// next replacement.
+	warmUp = dialTimeout + handshakeTimeout
 	// silencesMax bounds the entries of instances that have left.
 	silencesMax = 4096
 )
@@ -20,9 +22,12 @@ type silences struct {
 	mutex sync.Mutex
 	// since has the time of the first unanswered request to each address after its last response.
 	since map[string]time.Time
+	// replaced has the time of the last replacement for each address.
+	replaced map[string]time.Time
 }
 
-func (s *silences) record(addr string, hasResponded bool) {
+// record notes the end of a request.
+func (s *silences) record(addr string, begun time.Time, hasResponded bool) {
 	s.mutex.Lock()
 	defer s.mutex.Unlock()
 
@@ -30,8 +35,13 @@ func (s *silences) record(addr string, hasResponded bool) {
 		delete(s.since, addr)
 		return
 	}
-	if s.since == nil || len(s.since) >= silencesMax {
+	if begun.Before(s.replaced[addr].Add(warmUp)) {
+		return
+	}
+
+	if s.since == nil || len(s.since)+len(s.replaced) >= silencesMax {
 		s.since = map[string]time.Time{}
+		s.replaced = map[string]time.Time{}
 	}
 	if s.since[addr].IsZero() {
 		s.since[addr] = time.Now()
@@ -48,5 +58,6 @@ func (s *silences) takeOverdue(addr string) bool {
 		return false
 	}
 	delete(s.since, addr)
+	s.replaced[addr] = time.Now()
 	return true
 }

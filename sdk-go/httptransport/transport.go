@@ -182,7 +182,7 @@ func (t *Transport) send(e *exchange, attempt *http.Request) (*http.Response, er
 	}
 	response, err := e.send(t.base, attempt)
 	if err == nil || e.hasTestedConnection() {
-		t.silences.record(e.pick.Addr(), err == nil)
+		t.silences.record(e.pick.Addr(), e.begun, err == nil)
 	}
 	return response, err
 }
