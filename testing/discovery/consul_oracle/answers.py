@@ -251,7 +251,8 @@ async def watch(run, path, action, situations=()):
         new = content(path, after)
         is_same = old == new
         # A read of the store can show a deletion before the agent's watch has delivered its index.
-        if not is_same and index_of(after) == index_of(before) and path.startswith(("kv", "session")):
+        reads_store = isinstance(run.side, Agent) and path.startswith(("kv", "session"))
+        if reads_store and not is_same and index_of(after) == index_of(before):
             after = await query
         has_moved = index_of(after) != index_of(before)
         # Consul can move an index without waking its queries, as after the removal of a node.
@@ -266,6 +267,8 @@ async def watch(run, path, action, situations=()):
     elif run.instances == tags_before and without({"ServiceTags"}, old) == without({"ServiceTags"}, new):
         # Consul copies the tags of an instance to a check only when it writes that check, as for a new output.
         situations.append("a check only catches up with earlier tags")
+    if not is_same and after.status == 404:
+        situations.append("the result becomes empty")
     value = {
         "index moves": has_moved,
         "index falls": index_of(after) < index_of(before),

@@ -97,6 +97,10 @@ async def transactions(run):
         await tree.read()
     await wait_out(run, path)
 
+    # Chance rarely deletes the parent of a watched tree.
+    run.situations.add("after a deletion")
+    await watch(run, f"kv/{run.name}/a/?recurse", run.call("DELETE", f"kv/{run.name}/a?recurse"))
+
 
 async def create_session(run, fields):
     """Returns the id of the new session, or an unknown one if it is refused."""
