@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 use serde_json::{Map, Value, json};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::process::{Child, ChildStdin, Command};
@@ -131,7 +131,15 @@ impl Adapter {
             Happening::Resume => Signal::CONT,
             Happening::Kill => Signal::KILL,
         };
-        kill_process(self.pid, signal).map_err(|error| format!("cannot signal the actor: {error}"))
+        kill_process(self.pid, signal).map_err(|error| format!("cannot signal the actor: {error}"))?;
+
+        // On a busy machine, the other threads run on until one has received the signal.
+        if signal == Signal::STOP {
+            let events = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
+            rustix::io::retry_on_intr(|| waitid(WaitId::Pid(self.pid), events))
+                .map_err(|error| format!("cannot wait for the pause of the actor: {error}"))?;
+        }
+        Ok(())
     }
 
     /// Ends the process. Its stdin is closed first, which gives it a chance to stop its own children. It is killed if
