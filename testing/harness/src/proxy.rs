@@ -376,7 +376,8 @@ impl Route {
                 }
                 let is_free = self
                     .until(|State { faults, .. }| {
-                        !faults.holds(direction) || held_end <= faults.released_bytes
+                        // A cut also ends a hold, and can come after this task has last checked for one.
+                        !faults.refuse && (!faults.holds(direction) || held_end <= faults.released_bytes)
                     })
                     .await;
                 // Count before delivering, so that the counter is up to date when the receiver has the data.
