@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 use std::thread::JoinHandle;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use folkmoot_core::auth::Caller;
 use folkmoot_core::env::Engine;
@@ -45,6 +45,9 @@ const SCRUB_MESSAGES_MAX: usize = 16;
 const DISK_STALL_MIN: Duration = Duration::from_secs(1);
 /// Default interval between the progress notifications of a watcher.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(600);
+/// How long a stopped member waits for the last users of its engine. One of them may hang on a backup's destination.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
+const CLOSE_POLL: Duration = Duration::from_millis(1);
 
 /// The opened store of a member.
 pub struct OpenedStore {
@@ -96,8 +99,35 @@ pub struct Threads {
     wal_thread: Option<JoinHandle<()>>,
     hub_thread: Option<JoinHandle<()>>,
     storage_thread: Option<JoinHandle<()>>,
-    /// Locks the directory until everything is written.
+    /// Is dropped last, because the other fields can use the engine.
+    _files: OpenFiles,
+}
+
+/// Closes the engine when it is dropped, and only then unlocks the directory, so that the next start can open both.
+struct OpenFiles {
+    engine: Arc<EngineSlot>,
     _dir: Arc<DataDir>,
+}
+
+impl OpenFiles {
+    fn has_other_users(&self) -> bool {
+        // The slot has one reference to the engine, and `current` adds another.
+        Arc::strong_count(&self.engine) > 1 || Arc::strong_count(&self.engine.current()) > 2
+    }
+}
+
+impl Drop for OpenFiles {
+    fn drop(&mut self) {
+        // The threads for reads and snapshots are not joined. They end when they notice that their caller is gone.
+        let deadline = Instant::now() + CLOSE_TIMEOUT;
+        while self.has_other_users() {
+            if Instant::now() >= deadline {
+                tracing::warn!("a background read still uses the database, stopping without closing it");
+                return;
+            }
+            std::thread::sleep(CLOSE_POLL);
+        }
+    }
 }
 
 impl Threads {
@@ -240,7 +270,7 @@ pub fn start_member(
         reader,
         authenticator: Arc::clone(&authenticator),
         dir: Arc::clone(&dir),
-        engine,
+        engine: Arc::clone(&engine),
         metrics: Arc::clone(&metrics),
         storage: storage.clone(),
         hub: hub.clone(),
@@ -320,7 +350,7 @@ pub fn start_member(
         hub,
         storage,
         peers: peers_thread,
-        _dir: dir,
+        _files: OpenFiles { engine, _dir: dir },
     };
 
     let nodes = reply_queues

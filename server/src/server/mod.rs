@@ -571,3 +571,37 @@ async fn propose_until_done(node: &NodeHandle, command: Command, what: &str) {
         tokio::time::sleep(PAUSE).await;
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::any::Any;
+
+    use super::*;
+
+    #[test]
+    fn a_member_starts_again_at_once_although_a_read_outlived_its_runtime() {
+        const READ_DURATION: Duration = Duration::from_millis(100);
+        type Use = fn(&NodeHandle) -> Box<dyn Any + Send>;
+        let uses: [Use; 3] = [
+            |node| Box::new(node.reader().clone()),
+            |node| Box::new(node.engine().current()),
+            |node| Box::new(node.clone()),
+        ];
+        let folder = tempfile::tempdir().unwrap();
+        let config = Config::alone_in(folder.path().join("member"));
+
+        for start_use in uses {
+            let mut server = Server::start(config.clone()).unwrap();
+            let engine = Arc::downgrade(&server.node.engine().current());
+            let held = start_use(&server.node);
+            server.stop();
+            std::thread::spawn(move || {
+                std::thread::sleep(READ_DURATION);
+                drop(held);
+            });
+
+            drop(server);
+            assert_eq!(engine.strong_count(), 0, "the engine is still open");
+        }
+    }
+}

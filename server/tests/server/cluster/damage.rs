@@ -62,14 +62,8 @@ async fn a_leader_with_a_corrupt_sst_stops_and_the_next_leader_sends_the_snapsho
 /// Stops a member and opens its engine.
 pub async fn stopped_engine(cluster: &mut Cluster, at: usize) -> std::sync::Arc<dyn Database> {
     cluster.stop(at).await;
-    let dir = DataDir::open(&cluster.nodes[at].config.data_dir, None).unwrap();
-
-    // Another thread of this process can hold the engine for a moment after the shutdown.
-    let open = async || match engine::open(&dir.db_dir(), None, EngineOptions::default()) {
-        Err(error) if format!("{error:?}").contains("lock hold by current process") => None,
-        opened => Some(opened.unwrap()),
-    };
-    eventually("the release of the engine", open).await
+    let dir = DataDir::open(&cluster.nodes[at].config.data_dir, None);
+    engine::open(&dir.unwrap().db_dir(), None, EngineOptions::default()).unwrap()
 }
 
 /// Stops a member and changes one bit of the state hash that it has stored.
