@@ -48,3 +48,23 @@ impl Retries {
         sleep(self.last_pause).await;
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the outcome of a read that has these failures, and then succeeds.
+    async fn outcome_after(failures: &[ErrorKind]) -> Result<(), ErrorKind> {
+        let mut failures = failures.iter();
+        let read = async || failures.next().map_or(Ok(()), |kind| Err(Error::new(*kind, "on purpose")));
+        outlast(read).await.map_err(|error| error.kind())
+    }
+
+    #[tokio::test]
+    async fn a_read_is_repeated_only_during_an_outage() {
+        assert_eq!(outcome_after(&[ErrorKind::Unavailable, ErrorKind::ClusterReset]).await, Ok(()));
+
+        let refusal = ErrorKind::PermissionDenied;
+        assert_eq!(outcome_after(&[ErrorKind::DeadlineExceeded, refusal]).await, Err(refusal));
+    }
+}
