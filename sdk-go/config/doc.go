@@ -25,7 +25,7 @@
 // encrypted secret, it withholds the messages of types, validators and callbacks from its errors, logs and reports. It
 // shows only the step that has failed and the type of the error, so log the details in your function.
 //
-// Without encrypted secrets, it shows those messages, with *** for the values of the new and the previous
-// configuration. This mask misses older values, parts below six bytes, and encodings such as Base64 or %x.
+// Without encrypted secrets, it shows those messages, with *** for current and earlier values, within the limits of
+// clause C-11. This mask misses parts below six bytes, and encodings such as Base64 or %x.
 // The reader never wraps those errors.
 package config

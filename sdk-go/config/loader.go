@@ -100,6 +100,7 @@ func (l *loader[T]) load(ctx context.Context, stored content, source Source, old
 		return nil, stored.fault(store.InvalidConfig, namespace, err.Error())
 	}
 
+	l.censor.seenValues.add(tree)
 	value, unused, err := convert(l.base, tree, alternative, &l.censor)
 	if err != nil {
 		return nil, stored.fault(store.InvalidConfig, l.name, err.Error())

@@ -160,6 +160,37 @@ func TestCF24_ASecretWaitsForItsKeyAndIsInNoCacheLogOrReport(t *testing.T) {
 	lacks(t, w.logged()+w.run("get config/shop/readers/ --prefix"), "pool refuses")
 }
 
+func TestC11_ARotatedPlainValueIsInNoLogOrReport(t *testing.T) {
+	w := newWorld(t)
+	const first = "hunter2-canary"
+	w.run("config set shop password", first)
+	w.watch("a", WithOnChange(func(_ context.Context, _, next *shop) error {
+		if next.Size == 13 {
+			return errors.New("login with " + first + " failed")
+		}
+		return nil
+	}))
+
+	w.run("config set shop password badger --wait")
+	contains(t, w.refused("config set shop size 13 --wait"), "login with *** failed")
+	lacks(t, w.logged(), "canary")
+}
+
+func TestABusyItemDisplacesNeitherTheFirstNorTheRecentValues(t *testing.T) {
+	var c censor
+	publish := func(password string, releases int) {
+		for release := range releases {
+			c.seenValues.add(map[string]any{"password": password, "busy": fmt.Sprintf("%04000d", release)})
+		}
+	}
+	publish("ferret", 1)
+	publish("hunter2", 1000)
+	publish("badger", 50)
+
+	equal(t, c.reason(errors.New("tried ferret and hunter2")), "tried *** and ***")
+	equal(t, len(c.seenValues.generations), generationsMax)
+}
+
 func TestCF24_NoReaderStartsWithAPurgedSecret(t *testing.T) {
 	w := newWorld(t)
 	schema := filepath.Join(t.TempDir(), "schema")

@@ -31,6 +31,7 @@ var (
 type censor struct {
 	// hasSeenSecret is never reset, because the program may keep a secret that a release has replaced.
 	hasSeenSecret atomic.Bool
+	seenValues    seenValues
 }
 
 // reason withholds the whole message once there was a secret, because no mask finds every encoding of one (CF-24).
@@ -38,7 +39,7 @@ func (c *censor) reason(err error, trees ...any) string {
 	const withheld = "message withheld because it may contain a secret"
 	switch {
 	case !c.hasSeenSecret.Load():
-		return redact(err.Error(), trees...)
+		return redact(err.Error(), trees, c.seenValues.all())
 	case errors.Is(err, errPanic):
 		return "panic: " + withheld + ", recover and log it in the program"
 	default:
@@ -55,7 +56,7 @@ func redact(message string, trees ...any) string {
 		m.fragments[fragment] = append(m.fragments[fragment], start)
 	}
 
-	m.hideTree(trees)
+	visitScalars(trees, m.hideScalar)
 	for _, span := range escapedWord.FindAllStringIndex(m.message, -1) {
 		m.hide(span[0], span[1])
 	}
@@ -77,31 +78,38 @@ func (m *mask) hide(start, end int) {
 	}
 }
 
-func (m *mask) hideTree(tree any) {
+func visitScalars(tree any, visit func(any)) {
 	switch tree := tree.(type) {
 	case []any:
 		for _, value := range tree {
-			m.hideTree(value)
+			visitScalars(value, visit)
 		}
 	case map[string]any:
 		for _, value := range tree {
-			m.hideTree(value)
+			visitScalars(value, visit)
 		}
+	default:
+		visit(tree)
+	}
+}
+
+func (m *mask) hideScalar(value any) {
+	switch value := value.(type) {
 	case json.Number:
-		m.hideValue(string(tree))
+		m.hideValue(string(value))
 	case string:
-		// The message may show the value plainly, quoted, or with its percent escapes decoded.
-		quoted := strconv.Quote(tree)
-		decoded := percentEscape.ReplaceAllStringFunc(tree, func(escape string) string {
+		// The message may show the value plainly, trimmed, quoted, or with its percent escapes decoded.
+		quoted := strconv.Quote(value)
+		decoded := percentEscape.ReplaceAllStringFunc(value, func(escape string) string {
 			character, _ := url.PathUnescape(escape) // The pattern matches only valid escapes.
 			return character
 		})
-		for _, form := range slices.Compact([]string{tree, quoted[1 : len(quoted)-1], decoded}) {
+		for _, form := range slices.Compact([]string{value, strings.TrimSpace(value), quoted[1 : len(quoted)-1], decoded}) {
 			m.hideValue(lowerASCII(form))
 		}
 
 		// A field of type []byte receives the decoded text, which a message may show with any of these verbs.
-		if bytes, err := base64.StdEncoding.DecodeString(tree); err == nil && len(bytes) > 0 {
+		if bytes, err := base64.StdEncoding.DecodeString(value); err == nil && len(bytes) > 0 {
 			for _, verb := range []string{"%s", "%q", "%x", "%v"} {
 				m.hideValue(lowerASCII(fmt.Sprintf(verb, bytes)))
 			}

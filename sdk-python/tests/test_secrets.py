@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import subprocess
 from pathlib import Path
+from typing import Any
 
 import pytest
 from pydantic import BaseModel, Field, SecretStr
@@ -11,6 +12,7 @@ from pydantic import BaseModel, Field, SecretStr
 from folkmoot import InvalidConfig
 from folkmoot.sync import Client
 
+from .conftest import eventually_sync
 from .testd import BINARY, Store
 
 
@@ -40,3 +42,35 @@ def test_cf_24_a_publisher_encrypts_and_only_a_reader_with_the_key_decrypts(
         monkeypatch.setenv("FOLKMOOT_AGE_KEY_FILE", str(key))
         with config.typed(Settings) as reader:
             assert reader.current.password.get_secret_value() == "918273645546"
+
+
+@pytest.mark.parametrize("hook", ["validate", "on_change"])
+@pytest.mark.parametrize("is_encrypted", [False, True])
+def test_c_11_a_rotated_secret_is_in_no_log_or_report(
+    store: Store, name: str, tmp_path: Path, caplog: pytest.LogCaptureFixture, hook: str, is_encrypted: bool
+) -> None:
+    first = "hunter2-canary"
+
+    def reconnect(old: Settings | None, new: Settings) -> None:
+        if new.rps == 13:
+            raise ValueError(f"login with {first} failed")
+
+    key = tmp_path / "key"
+    command = [str(BINARY), f"--endpoints={store.endpoint}", "--command-timeout=60s", "config"]
+    recipient = subprocess.check_output([*command, "keygen", str(key)], text=True).strip()
+    with Client(store.endpoint, request_timeout=20) as client:
+        config = client.config(name)
+        config.set_schema(Settings)
+        if is_encrypted:
+            subprocess.run([*command, "recipients", "set", name, recipient], check=True)
+        config.set("password", first)
+
+        hooks: dict[str, Any] = {hook: reconnect}
+        with config.typed(Settings, age_key_file=key, **hooks):
+            subprocess.run([*command, "set", name, "password", "badger", "--wait"], check=True)
+            refused = subprocess.run(
+                [*command, "set", name, "rps", "13", "--wait"], capture_output=True, text=True
+            )
+            assert "login with *** failed" in refused.stderr
+            eventually_sync("the log", lambda: "login with" in caplog.text)
+    assert "canary" not in caplog.text

@@ -221,8 +221,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
 
     /// Removes decrypted secrets from a program's reason, which goes to the store and to the cache.
     fn without_secrets(&self, reason: String) -> String {
-        let secrets = &self.task.secrets;
-        if secrets.is_empty() { reason } else { secrets.redact(&reason, &[]) }
+        self.task.seen_values.redact_secrets(reason)
     }
 
     /// Makes the store's new content the target, announces it if it is invalid, and delivers it if it is due.

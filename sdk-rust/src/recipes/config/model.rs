@@ -8,7 +8,7 @@ use serde_json::Value;
 use tokio::task::JoinHandle;
 
 use super::reader::Loaded;
-use super::redact::SeenSecrets;
+use super::redact::SeenValues;
 use super::tree;
 use crate::error::{Error, ErrorKind, Result};
 
@@ -49,10 +49,10 @@ pub(super) async fn accept<T: DeserializeOwned>(
     alternative: &Value,
     old: Option<&Loaded<T>>,
     validate: Option<&Validate<T>>,
-    secrets: &SeenSecrets,
+    seen: &SeenValues,
 ) -> Result<Arc<T>> {
     let old_tree = old.map_or(&Value::Null, |old| &old.tree);
-    let hide = |why: &str, tree: &Value| secrets.redact(why, &[tree, alternative, old_tree]);
+    let hide = |why: &str, tree: &Value| seen.redact(why, &[tree, alternative, old_tree]);
 
     let start = tokio::time::Instant::now();
     loop {

@@ -9,6 +9,7 @@ use serde_json::Value;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::delivery::{Call, Request};
+use super::redact::SeenValues;
 use super::report::Progress;
 use super::tree::{self, Items};
 use super::watcher::{ConfigChange, ConfigEvent, Rejection, Source};
@@ -68,6 +69,7 @@ impl<T> Drop for Follower<T> {
 pub(super) struct Shared<T> {
     pub current: Arc<ArcSwap<Loaded<T>>>,
     pub follower: ArcSwap<Follower<T>>,
+    pub seen_values: SeenValues,
     /// Starts another follower from `current`, in a forked child (CF-13).
     pub restart: Box<dyn Fn() -> Result<Follower<T>> + Send + Sync>,
 }
@@ -137,6 +139,13 @@ impl<T> ConfigWatch<T> {
     /// If the future is dropped, the outcome may or may not be recorded.
     pub async fn confirm(&self, change: &ConfigChange<T>, outcome: Result<(), String>) -> bool {
         self.call(Request::Confirm(change.new.clone(), outcome)).await.unwrap_or(false)
+    }
+
+    /// Hides the values of `trees` and of all earlier configurations in the message of a callback (C-11). Used by the
+    /// language bindings.
+    #[doc(hidden)]
+    pub fn redact(&self, message: &str, trees: &[&Value]) -> String {
+        self.shared.seen_values.redact(message, trees)
     }
 
     /// Reports that the program has ended during the trial of `change`, and must not start again. Unlike an error in

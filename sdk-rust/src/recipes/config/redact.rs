@@ -3,48 +3,126 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use parking_lot::Mutex;
+use arc_swap::ArcSwap;
 use percent_encoding::percent_decode_str;
 use serde_json::Value;
 
 /// Length from which a part of a value is hidden, in bytes. Libraries shorten and escape the values that they quote.
 const FRAGMENT_BYTES: usize = 6;
 const MESSAGE_CHARS_MAX: usize = 2000;
-/// Limit of the memory of [`SeenSecrets`].
-const SEEN_BYTES_MAX: usize = 2 << 20;
+/// Limit of the memory for decrypted secrets.
+const SECRETS_BYTES_MAX: usize = 2 << 20;
+/// Length of the longest other value that is remembered. A private key fits.
+const PLAIN_VALUE_BYTES_MAX: usize = 8 << 10;
+const GENERATION_BYTES: usize = 512 << 10;
+const GENERATIONS_MAX: usize = 3;
 
-/// The secrets that a reader has ever decrypted (CF-24). A program can quote one long after its rotation, for example
-/// from a connection pool that it has opened at its start.
+/// The values that a reader has given to its program (C-11, CF-24). The program can quote a password long after its
+/// rotation, for example from a connection pool that it has opened at its start.
+///
+/// It has no lock, because a forked child continues to use it.
 #[derive(Clone, Default)]
-pub(super) struct SeenSecrets(Arc<Mutex<Seen>>);
+pub(super) struct SeenValues(Arc<ArcSwap<Seen>>);
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct Seen {
-    values: HashSet<Value>,
+    /// The decrypted values. None is forgotten.
+    secrets: ValueSet,
+    /// All values, the oldest first. A reader has no schema, so any of them may be a secret.
+    generations: Vec<ValueSet>,
+}
+
+#[derive(Clone, Default)]
+struct ValueSet {
+    values: Arc<HashSet<Value>>,
     bytes: usize,
 }
 
-impl SeenSecrets {
-    pub fn add(&self, secret: String) {
-        let mut seen = self.0.lock();
-        let bytes = size_of::<Value>() + secret.len();
-        if seen.bytes <= SEEN_BYTES_MAX && seen.values.insert(secret.into()) {
-            seen.bytes += bytes;
+impl ValueSet {
+    fn insert(&mut self, text: &str) {
+        let value = Value::from(text);
+        if !self.values.contains(&value) {
+            Arc::make_mut(&mut self.values).insert(value);
+            self.bytes += size_of::<Value>() + text.len();
         }
     }
+}
 
-    pub fn is_empty(&self) -> bool {
-        self.0.lock().values.is_empty()
+impl Seen {
+    fn has_too_many_secrets(&self) -> bool {
+        self.secrets.bytes > SECRETS_BYTES_MAX
     }
 
-    /// Like [`redact`], and also hides these secrets. Withholds the whole message once they have exceeded their limit.
-    pub fn redact(&self, message: &str, trees: &[&Value]) -> String {
-        let seen = self.0.lock();
-        if seen.bytes > SEEN_BYTES_MAX {
+    /// Hides the secrets and `trees`. Withholds the whole message if a secret could not be recorded.
+    fn redact<'a>(&'a self, message: &str, trees: impl IntoIterator<Item = &'a Value>) -> String {
+        if self.has_too_many_secrets() {
             return "message withheld because it may contain a secret, log it in the program".into();
         }
-        redact(message, trees.iter().copied().chain(&seen.values))
+        redact(message, trees.into_iter().chain(self.secrets.values.iter()))
     }
+
+    fn add_plain(&mut self, text: &str) {
+        if !(FRAGMENT_BYTES..=PLAIN_VALUE_BYTES_MAX).contains(&text.len()) {
+            return;
+        }
+
+        if self.generations.last().is_none_or(|newest| newest.bytes >= GENERATION_BYTES) {
+            self.generations.push(ValueSet::default());
+        }
+        // The first generation stays, because a program most often keeps the values of its start.
+        if self.generations.len() > GENERATIONS_MAX {
+            self.generations.remove(1);
+        }
+        self.generations.last_mut().expect("was added").insert(text);
+    }
+}
+
+impl SeenValues {
+    /// Records the values of a configuration, and which of them were decrypted.
+    pub fn add(&self, tree: &Value, secrets: &[String]) {
+        self.0.rcu(|before| {
+            let mut seen = Seen::clone(before);
+            for secret in secrets {
+                if !seen.has_too_many_secrets() {
+                    seen.secrets.insert(secret);
+                }
+            }
+            for value in texts_and_numbers([tree]) {
+                match value {
+                    Value::String(text) => seen.add_plain(text),
+                    number => seen.add_plain(&number.to_string()),
+                }
+            }
+            seen
+        });
+    }
+
+    /// Like [`redact`], and also hides the earlier values.
+    pub fn redact(&self, message: &str, trees: &[&Value]) -> String {
+        let seen = self.0.load();
+        let earlier = seen.generations.iter().flat_map(|generation| generation.values.iter());
+        seen.redact(message, trees.iter().copied().chain(earlier))
+    }
+
+    /// Hides only the decrypted secrets, in a message that was written for publishers.
+    pub fn redact_secrets(&self, message: String) -> String {
+        let seen = self.0.load();
+        if seen.secrets.values.is_empty() { message } else { seen.redact(&message, []) }
+    }
+}
+
+fn texts_and_numbers<'a>(trees: impl IntoIterator<Item = &'a Value>) -> Vec<&'a Value> {
+    let mut found = Vec::new();
+    let mut pending: Vec<_> = trees.into_iter().collect();
+    while let Some(value) = pending.pop() {
+        match value {
+            Value::Array(list) => pending.extend(list),
+            Value::Object(map) => pending.extend(map.values()),
+            Value::Null | Value::Bool(_) => {}
+            Value::Number(_) | Value::String(_) => found.push(value),
+        }
+    }
+    found
 }
 
 /// Replaces each text and number of `trees` in `message`, and each word that contains a part of one, by `***`.
@@ -53,20 +131,15 @@ pub fn redact<'a>(message: &str, trees: impl IntoIterator<Item = &'a Value>) -> 
     let lowercase = message.to_ascii_lowercase();
     let mut mask = Mask::new(&lowercase);
 
-    let mut pending: Vec<_> = trees.into_iter().collect();
-    while let Some(value) = pending.pop() {
-        match value {
-            Value::Array(list) => pending.extend(list),
-            Value::Object(map) => pending.extend(map.values()),
-            Value::Null | Value::Bool(_) => {}
-            Value::Number(_) | Value::String(_) => {
-                // The message may show the value as JSON, as plain text, or with its percent escapes decoded.
-                let plain = value.as_str().unwrap_or_default();
-                let decoded = percent_decode_str(plain).decode_utf8_lossy();
-                for text in [value.to_string().trim_matches('"'), plain, &decoded] {
-                    mask.hide_value(&text.to_ascii_lowercase());
-                }
-            }
+    for value in texts_and_numbers(trees) {
+        // The message may show the value as JSON, as plain text, trimmed, or with its percent escapes decoded.
+        let json = value.to_string();
+        let plain = value.as_str().unwrap_or_default();
+        let decoded = percent_decode_str(plain).decode_utf8_lossy();
+        let mut forms = vec![json.trim_matches('"'), plain, plain.trim(), &decoded];
+        forms.dedup();
+        for form in forms {
+            mask.hide_value(&form.to_ascii_lowercase());
         }
     }
 
@@ -127,8 +200,8 @@ impl<'a> Mask<'a> {
 
     /// Hides each word that contains an escape, because the escape obscures which value the word comes from.
     fn hide_escapes(&mut self) {
-        // Matches the start of `\u00e4`, `\xe4`, `\344` or `%e4`.
-        let is_escape = |pair: &[u8]| matches!(pair, [b'\\', b'u' | b'x' | b'0'..=b'7'] | [b'%', b'0'..=b'9' | b'a'..=b'f']);
+        // Matches the start of `\u00e4`, `\xe4`, `\344`, `\'` or `%e4`.
+        let is_escape = |pair: &[u8]| matches!(pair, [b'\\', b'u' | b'x' | b'\'' | b'0'..=b'7'] | [b'%', b'0'..=b'9' | b'a'..=b'f']);
 
         let mut at = 0;
         for run in self.message.split(' ') {
@@ -169,7 +242,54 @@ mod tests {
         assert_eq!(redact("no such level: ABC", [&json!("abc")]), "no such level: ***");
     }
 
+    #[test]
+    fn a_short_value_is_hidden_after_pythons_strip_and_repr() {
+        assert_eq!(redact("bad abcde here", [&json!("abcde\n")]), "bad *** here");
+        assert_eq!(redact(r#"bad 'abc\'d"e' here"#, [&json!("abc'd\"e")]), "bad *** here");
+    }
+
+    #[test]
+    fn a_secret_beyond_the_limit_is_neither_kept_nor_shown() {
+        let seen = SeenValues::default();
+        let large = |letter: &str| letter.repeat(SECRETS_BYTES_MAX / 2);
+
+        // Each release decrypts the same secret again.
+        for _ in 0..3 {
+            seen.add(&Value::Null, &[large("x")]);
+        }
+        assert_eq!(seen.redact("refused xxxxxxxx", &[]), "refused ***");
+
+        seen.add(&Value::Null, &[large("y"), "hunter2".into()]);
+        assert_eq!(seen.0.load().secrets.values.len(), 2);
+        assert!(seen.redact("refused hunter2", &[]).starts_with("message withheld"));
+    }
+
+    #[test]
+    fn a_busy_item_displaces_neither_the_first_nor_the_recent_values() {
+        let seen = SeenValues::default();
+        for (password, releases) in [(json!(918_273_645), 1), (json!("hunter2"), 1000), (json!("badger"), 50)]
+        {
+            for release in 0..releases {
+                seen.add(&json!({"password": password, "busy": format!("{release:04000}")}), &[]);
+            }
+        }
+
+        assert_eq!(seen.redact("tried 918273645 and hunter2", &[]), "tried *** and ***");
+        assert_eq!(seen.0.load().generations.len(), GENERATIONS_MAX);
+    }
+
     proptest! {
+        #[test]
+        fn c_11_each_earlier_value_is_hidden(passwords in prop::collection::vec("[H-Z]{6,20}", 1..20)) {
+            let seen = SeenValues::default();
+            for password in &passwords {
+                seen.add(&json!({"db": [{"password": password}]}), &[]);
+            }
+            for password in &passwords {
+                prop_assert_eq!(seen.redact(&format!("bad {password} here"), &[]), "bad *** here");
+            }
+        }
+
         #[test]
         fn c_11_an_escaped_or_decoded_value_is_hidden(secret in "[H-Z$]{3}[äп€][H-Z$]{3}") {
             let url = percent_encoding::utf8_percent_encode(&secret, percent_encoding::NON_ALPHANUMERIC).to_string();

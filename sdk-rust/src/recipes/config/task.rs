@@ -13,7 +13,7 @@ use super::feed::{Feed, Received};
 use super::model::{self, Validate};
 use super::reader::Loaded;
 use super::recipients::KeyOptions;
-use super::redact::SeenSecrets;
+use super::redact::SeenValues;
 use super::report::{Identity, Reporter};
 use super::start_turn::{self, Claim, Outcome};
 use super::tree::{self, Items};
@@ -95,7 +95,7 @@ pub(super) struct ConfigTask<T> {
     /// Namespaces, ordered from lowest to highest precedence.
     pub namespaces: Vec<String>,
     pub selection: tree::Selection,
-    pub secrets: SeenSecrets,
+    pub seen_values: SeenValues,
     pub validate: Option<Validate<T>>,
     pub cache: Option<Cache>,
     pub keys: KeyOptions,
@@ -116,7 +116,7 @@ impl<T> Clone for ConfigTask<T> {
             client: self.client.clone(),
             namespaces: self.namespaces.clone(),
             selection: self.selection.clone(),
-            secrets: self.secrets.clone(),
+            seen_values: self.seen_values.clone(),
             validate: self.validate.clone(),
             cache: self.cache.clone(),
             keys: self.keys.clone(),
@@ -297,23 +297,23 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigTask<T> {
         self.warn_of_empty_namespaces(&layers, old);
 
         let mut decrypted = BTreeMap::new();
-        let mut has_secrets = false;
+        let mut secrets = Vec::new();
         for (namespace, items) in &layers {
             let result = self.keys.decrypt(&self.client, items.clone()).await;
             let (items, values) = result.map_err(|error| locate(error, namespace))?;
             decrypted.insert(namespace.clone(), items);
-            for secret in values {
-                has_secrets = true;
-                self.secrets.add(secret);
-            }
+            secrets.extend(values);
         }
 
         let ordered: Vec<_> =
             self.namespaces.iter().filter_map(|name| decrypted.get_key_value(name)).collect();
         let (mut tree, alternative) = self.selection.trees(&ordered, locate)?;
-        let value = model::accept(&mut tree, &alternative, old, self.validate.as_ref(), &self.secrets).await;
+        self.seen_values.add(&tree, &secrets);
+
+        let value =
+            model::accept(&mut tree, &alternative, old, self.validate.as_ref(), &self.seen_values).await;
         let value = value.map_err(|error| locate(error, self.namespace()))?;
-        Ok(Loaded { value, tree, revision, source, layers, has_secrets })
+        Ok(Loaded { value, tree, revision, source, layers, has_secrets: !secrets.is_empty() })
     }
 
     /// Warns of each namespace without items, unless it had none in `old` either.

@@ -14,7 +14,7 @@ use super::formats::Reading;
 use super::model::{Refusal, Validate};
 use super::reader::{ConfigWatch, Shared};
 use super::recipients::KeyOptions;
-use super::redact::SeenSecrets;
+use super::redact::SeenValues;
 use super::report::Identity;
 use super::task::{Beginning, ConfigTask};
 use super::tree::Selection;
@@ -357,6 +357,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigBuilder<T> {
 
         let last = current.clone();
         // A forked child calls this to follow the store again, from the parent's last configuration.
+        let seen_values = task.seen_values.clone();
         let restart = Box::new(move || {
             let start = task.resume(last.load_full());
             let (follower, _) = Delivery::spawn(task.clone(), start, last.clone())?;
@@ -369,7 +370,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigBuilder<T> {
         let _ = runtime::within(&handle, first_report).await;
 
         let follower = ArcSwap::from_pointee(follower);
-        Ok(ConfigWatch::new(Shared { current, follower, restart }))
+        Ok(ConfigWatch::new(Shared { current, follower, seen_values, restart }))
     }
 
     /// Checks the options, and completes them with their defaults.
@@ -425,7 +426,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigBuilder<T> {
         Ok(ConfigTask {
             identity,
             keys,
-            secrets: SeenSecrets::default(),
+            seen_values: SeenValues::default(),
             confirms_manually: self.confirms_manually,
             turns,
             is_once: self.is_once,
