@@ -188,7 +188,20 @@ func TestABusyItemDisplacesNeitherTheFirstNorTheRecentValues(t *testing.T) {
 	publish("badger", 50)
 
 	equal(t, c.reason(errors.New("tried ferret and hunter2")), "tried *** and ***")
-	equal(t, len(c.seenValues.generations), generationsMax)
+	equal(t, c.seenValues.replacedBytes < generationBytes+seenValueBytesMax, true)
+}
+
+func TestUnchangedValuesDisplaceNoPassword(t *testing.T) {
+	var unchanged []any
+	for number := range 2 * generationValues {
+		unchanged = append(unchanged, fmt.Sprintf("%08d", number))
+	}
+
+	var c censor
+	for _, password := range []string{"ferret", "hunter2", "badger", "weasel"} {
+		c.seenValues.add(map[string]any{"password": password, "unchanged": unchanged})
+	}
+	equal(t, c.reason(errors.New("tried ferret and hunter2")), "tried *** and ***")
 }
 
 func TestCF24_NoReaderStartsWithAPurgedSecret(t *testing.T) {

@@ -2,7 +2,6 @@ package config
 
 import (
 	"encoding/json"
-	"slices"
 	"strings"
 	"sync"
 )
@@ -10,54 +9,68 @@ import (
 const (
 	// seenValueBytesMax is the length of the longest value that is remembered. A private key fits.
 	seenValueBytesMax = 8 << 10
-	// entryBytes is the memory of a value apart from its text.
-	entryBytes      = 32
-	generationBytes = 512 << 10
-	generationsMax  = 3
+	// A generation of replaced values is full at either of these limits.
+	generationBytes  = 512 << 10
+	generationValues = 25_000
 )
+
+type valueSet map[string]bool
 
 // seenValues holds the values that a reader has given to its program, which can quote a password long after its
 // rotation (C-11). A reader has no schema, so any value may be a secret.
 type seenValues struct {
 	mutex sync.Mutex
-	// generations has the oldest first.
-	generations []map[string]bool
-	newestBytes int
+	// first has the values of the first configuration, which a program most often keeps.
+	first  valueSet
+	latest valueSet
+	// replaced and replacedBefore are two generations of the values that have left the configuration.
+	replaced       valueSet
+	replacedBefore valueSet
+	replacedBytes  int
+}
+
+// valuesOf returns those values of a tree that are worth remembering.
+func valuesOf(tree any) valueSet {
+	values := valueSet{}
+	visitScalars(tree, func(value any) {
+		text, _ := value.(string)
+		if number, isNumber := value.(json.Number); isNumber {
+			text = string(number)
+		}
+		if fragmentBytes <= len(text) && len(text) <= seenValueBytesMax {
+			// A part of an item would keep the whole item in memory.
+			values[strings.Clone(text)] = true
+		}
+	})
+	return values
 }
 
 func (s *seenValues) add(tree any) {
 	s.mutex.Lock()
 	defer s.mutex.Unlock()
 
-	visitScalars(tree, func(value any) {
-		switch value := value.(type) {
-		case string:
-			s.addText(value)
-		case json.Number:
-			s.addText(string(value))
+	latest := valuesOf(tree)
+	for text := range s.latest {
+		if !latest[text] {
+			s.addReplaced(text)
 		}
-	})
+	}
+
+	if len(s.first) == 0 {
+		s.first = latest
+	}
+	s.latest = latest
 }
 
-func (s *seenValues) addText(text string) {
-	if len(text) < fragmentBytes || len(text) > seenValueBytesMax {
-		return
+func (s *seenValues) addReplaced(text string) {
+	if s.replaced == nil || s.replacedBytes >= generationBytes || len(s.replaced) >= generationValues {
+		s.replacedBefore = s.replaced
+		s.replaced = valueSet{}
+		s.replacedBytes = 0
 	}
-
-	if s.generations == nil || s.newestBytes >= generationBytes {
-		s.generations = append(s.generations, map[string]bool{})
-		s.newestBytes = 0
-	}
-	// The first generation stays, because a program most often keeps the values of its start.
-	if len(s.generations) > generationsMax {
-		s.generations = slices.Delete(s.generations, 1, 2)
-	}
-
-	newest := s.generations[len(s.generations)-1]
-	if !newest[text] {
-		// A part of an item would keep the whole item in memory.
-		newest[strings.Clone(text)] = true
-		s.newestBytes += entryBytes + len(text)
+	if !s.replaced[text] {
+		s.replaced[text] = true
+		s.replacedBytes += len(text)
 	}
 }
 
@@ -66,8 +79,8 @@ func (s *seenValues) all() []any {
 	defer s.mutex.Unlock()
 
 	var texts []any
-	for _, generation := range s.generations {
-		for text := range generation {
+	for _, values := range []valueSet{s.first, s.latest, s.replaced, s.replacedBefore} {
+		for text := range values {
 			texts = append(texts, text)
 		}
 	}

@@ -14,8 +14,9 @@ const MESSAGE_CHARS_MAX: usize = 2000;
 const SECRETS_BYTES_MAX: usize = 2 << 20;
 /// Length of the longest other value that is remembered. A private key fits.
 const PLAIN_VALUE_BYTES_MAX: usize = 8 << 10;
+/// A generation of replaced values is full at either of these limits.
 const GENERATION_BYTES: usize = 512 << 10;
-const GENERATIONS_MAX: usize = 3;
+const GENERATION_VALUES: usize = 25_000;
 
 /// The values that a reader has given to its program (C-11, CF-24). The program can quote a password long after its
 /// rotation, for example from a connection pool that it has opened at its start.
@@ -28,52 +29,74 @@ pub(super) struct SeenValues(Arc<ArcSwap<Seen>>);
 struct Seen {
     /// The decrypted values. None is forgotten.
     secrets: ValueSet,
-    /// All values, the oldest first. A reader has no schema, so any of them may be a secret.
-    generations: Vec<ValueSet>,
+    /// The values of the first configuration, which a program most often keeps. A reader has no schema, so any value
+    /// may be a secret.
+    first: ValueSet,
+    /// The values of the latest configuration.
+    latest: ValueSet,
+    /// The values that have left the configuration, in two generations.
+    replaced: ValueSet,
+    replaced_before: ValueSet,
 }
 
 #[derive(Clone, Default)]
 struct ValueSet {
-    values: Arc<HashSet<Value>>,
+    values: Arc<HashSet<String>>,
+    /// Length of all values.
     bytes: usize,
 }
 
 impl ValueSet {
-    fn insert(&mut self, text: &str) {
-        let value = Value::from(text);
-        if !self.values.contains(&value) {
-            Arc::make_mut(&mut self.values).insert(value);
-            self.bytes += size_of::<Value>() + text.len();
+    /// Returns those values of `tree` that are worth remembering.
+    fn of(tree: &Value) -> Self {
+        let mut set = Self::default();
+        for value in texts_and_numbers([tree]) {
+            let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+            if (FRAGMENT_BYTES..=PLAIN_VALUE_BYTES_MAX).contains(&text.len()) {
+                set.insert(&text);
+            }
         }
+        set
+    }
+
+    fn insert(&mut self, text: &str) {
+        if !self.values.contains(text) {
+            Arc::make_mut(&mut self.values).insert(text.to_owned());
+            self.bytes += text.len();
+        }
+    }
+
+    fn to_tree(&self) -> Value {
+        self.values.iter().cloned().collect()
     }
 }
 
 impl Seen {
     fn has_too_many_secrets(&self) -> bool {
-        self.secrets.bytes > SECRETS_BYTES_MAX
+        self.secrets.bytes + self.secrets.values.len() * size_of::<String>() > SECRETS_BYTES_MAX
     }
 
     /// Hides the secrets and `trees`. Withholds the whole message if a secret could not be recorded.
-    fn redact<'a>(&'a self, message: &str, trees: impl IntoIterator<Item = &'a Value>) -> String {
+    fn redact(&self, message: &str, trees: &[&Value]) -> String {
         if self.has_too_many_secrets() {
             return "message withheld because it may contain a secret, log it in the program".into();
         }
-        redact(message, trees.into_iter().chain(self.secrets.values.iter()))
+        let secrets = self.secrets.to_tree();
+        redact(message, trees.iter().copied().chain([&secrets]))
     }
 
-    fn add_plain(&mut self, text: &str) {
-        if !(FRAGMENT_BYTES..=PLAIN_VALUE_BYTES_MAX).contains(&text.len()) {
-            return;
+    fn set_latest(&mut self, latest: ValueSet) {
+        for text in self.latest.values.difference(&latest.values) {
+            if self.replaced.bytes >= GENERATION_BYTES || self.replaced.values.len() >= GENERATION_VALUES {
+                self.replaced_before = std::mem::take(&mut self.replaced);
+            }
+            self.replaced.insert(text);
         }
 
-        if self.generations.last().is_none_or(|newest| newest.bytes >= GENERATION_BYTES) {
-            self.generations.push(ValueSet::default());
+        if self.first.values.is_empty() {
+            self.first = latest.clone();
         }
-        // The first generation stays, because a program most often keeps the values of its start.
-        if self.generations.len() > GENERATIONS_MAX {
-            self.generations.remove(1);
-        }
-        self.generations.last_mut().expect("was added").insert(text);
+        self.latest = latest;
     }
 }
 
@@ -87,12 +110,7 @@ impl SeenValues {
                     seen.secrets.insert(secret);
                 }
             }
-            for value in texts_and_numbers([tree]) {
-                match value {
-                    Value::String(text) => seen.add_plain(text),
-                    number => seen.add_plain(&number.to_string()),
-                }
-            }
+            seen.set_latest(ValueSet::of(tree));
             seen
         });
     }
@@ -100,14 +118,15 @@ impl SeenValues {
     /// Like [`redact`], and also hides the earlier values.
     pub fn redact(&self, message: &str, trees: &[&Value]) -> String {
         let seen = self.0.load();
-        let earlier = seen.generations.iter().flat_map(|generation| generation.values.iter());
-        seen.redact(message, trees.iter().copied().chain(earlier))
+        let earlier =
+            [&seen.first, &seen.latest, &seen.replaced, &seen.replaced_before].map(ValueSet::to_tree);
+        seen.redact(message, &[trees, earlier.each_ref().as_slice()].concat())
     }
 
     /// Hides only the decrypted secrets, in a message that was written for publishers.
     pub fn redact_secrets(&self, message: String) -> String {
         let seen = self.0.load();
-        if seen.secrets.values.is_empty() { message } else { seen.redact(&message, []) }
+        if seen.secrets.values.is_empty() { message } else { seen.redact(&message, &[]) }
     }
 }
 
@@ -275,7 +294,17 @@ mod tests {
         }
 
         assert_eq!(seen.redact("tried 918273645 and hunter2", &[]), "tried *** and ***");
-        assert_eq!(seen.0.load().generations.len(), GENERATIONS_MAX);
+        assert!(seen.0.load().replaced.bytes < GENERATION_BYTES + PLAIN_VALUE_BYTES_MAX);
+    }
+
+    #[test]
+    fn unchanged_values_displace_no_password() {
+        let seen = SeenValues::default();
+        let unchanged: Vec<_> = (0..2 * GENERATION_VALUES).map(|number| format!("{number:08}")).collect();
+        for password in ["ferret", "hunter2", "badger", "weasel"] {
+            seen.add(&json!({"password": password, "unchanged": unchanged}), &[]);
+        }
+        assert_eq!(seen.redact("tried ferret and hunter2", &[]), "tried *** and ***");
     }
 
     proptest! {
