@@ -100,7 +100,8 @@ func (l *loader[T]) load(ctx context.Context, stored content, source Source, old
 		return nil, stored.fault(store.InvalidConfig, namespace, err.Error())
 	}
 
-	l.censor.seenValues.add(tree)
+	// The old values are not replaced yet, because the program may reject the new ones.
+	l.censor.seenValues.add([]any{tree, old.tree})
 	value, unused, err := convert(l.base, tree, alternative, &l.censor)
 	if err != nil {
 		return nil, stored.fault(store.InvalidConfig, l.name, err.Error())

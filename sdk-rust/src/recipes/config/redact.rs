@@ -32,7 +32,7 @@ struct Seen {
     /// The values of the first configuration, which a program most often keeps. A reader has no schema, so any value
     /// may be a secret.
     first: ValueSet,
-    /// The values of the latest configuration.
+    /// The values of the latest configuration, and of the one that was running when it arrived.
     latest: ValueSet,
     /// The values that have left the configuration, in two generations.
     replaced: ValueSet,
@@ -47,10 +47,10 @@ struct ValueSet {
 }
 
 impl ValueSet {
-    /// Returns those values of `tree` that are worth remembering.
-    fn of(tree: &Value) -> Self {
+    /// Returns those values of `trees` that are worth remembering.
+    fn of(trees: [&Value; 2]) -> Self {
         let mut set = Self::default();
-        for value in texts_and_numbers([tree]) {
+        for value in texts_and_numbers(trees) {
             let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
             if (FRAGMENT_BYTES..=PLAIN_VALUE_BYTES_MAX).contains(&text.len()) {
                 set.insert(&text);
@@ -101,8 +101,9 @@ impl Seen {
 }
 
 impl SeenValues {
-    /// Records the values of a configuration, and which of them were decrypted.
-    pub fn add(&self, tree: &Value, secrets: &[String]) {
+    /// Records the values of a configuration, and which of them were decrypted. The `running` values are not replaced
+    /// yet, because the program may reject the new ones.
+    pub fn add(&self, tree: &Value, running: &Value, secrets: &[String]) {
         self.0.rcu(|before| {
             let mut seen = Seen::clone(before);
             for secret in secrets {
@@ -110,7 +111,7 @@ impl SeenValues {
                     seen.secrets.insert(secret);
                 }
             }
-            seen.set_latest(ValueSet::of(tree));
+            seen.set_latest(ValueSet::of([tree, running]));
             seen
         });
     }
@@ -274,11 +275,11 @@ mod tests {
 
         // Each release decrypts the same secret again.
         for _ in 0..3 {
-            seen.add(&Value::Null, &[large("x")]);
+            seen.add(&Value::Null, &Value::Null, &[large("x")]);
         }
         assert_eq!(seen.redact("refused xxxxxxxx", &[]), "refused ***");
 
-        seen.add(&Value::Null, &[large("y"), "hunter2".into()]);
+        seen.add(&Value::Null, &Value::Null, &[large("y"), "hunter2".into()]);
         assert_eq!(seen.0.load().secrets.values.len(), 2);
         assert!(seen.redact("refused hunter2", &[]).starts_with("message withheld"));
     }
@@ -289,7 +290,11 @@ mod tests {
         for (password, releases) in [(json!(918_273_645), 1), (json!("hunter2"), 1000), (json!("badger"), 50)]
         {
             for release in 0..releases {
-                seen.add(&json!({"password": password, "busy": format!("{release:04000}")}), &[]);
+                seen.add(
+                    &json!({"password": password, "busy": format!("{release:04000}")}),
+                    &Value::Null,
+                    &[],
+                );
             }
         }
 
@@ -302,9 +307,23 @@ mod tests {
         let seen = SeenValues::default();
         let unchanged: Vec<_> = (0..2 * GENERATION_VALUES).map(|number| format!("{number:08}")).collect();
         for password in ["ferret", "hunter2", "badger", "weasel"] {
-            seen.add(&json!({"password": password, "unchanged": unchanged}), &[]);
+            seen.add(&json!({"password": password, "unchanged": unchanged}), &Value::Null, &[]);
         }
         assert_eq!(seen.redact("tried ferret and hunter2", &[]), "tried *** and ***");
+    }
+
+    #[test]
+    fn rejected_releases_do_not_displace_the_running_password() {
+        let seen = SeenValues::default();
+        let running = json!("hunter2");
+        seen.add(&json!("ferret"), &Value::Null, &[]);
+        seen.add(&running, &json!("ferret"), &[]);
+        for release in 0..1000 {
+            seen.add(&json!(format!("{release:04000}")), &running, &[]);
+        }
+        seen.add(&json!("weasel"), &json!("badger"), &[]);
+
+        assert_eq!(seen.redact("tried hunter2", &[]), "tried ***");
     }
 
     proptest! {
@@ -312,7 +331,7 @@ mod tests {
         fn c_11_each_earlier_value_is_hidden(passwords in prop::collection::vec("[H-Z]{6,20}", 1..20)) {
             let seen = SeenValues::default();
             for password in &passwords {
-                seen.add(&json!({"db": [{"password": password}]}), &[]);
+                seen.add(&json!({"db": [{"password": password}]}), &Value::Null, &[]);
             }
             for password in &passwords {
                 prop_assert_eq!(seen.redact(&format!("bad {password} here"), &[]), "bad *** here");

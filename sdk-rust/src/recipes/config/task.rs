@@ -308,7 +308,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigTask<T> {
         let ordered: Vec<_> =
             self.namespaces.iter().filter_map(|name| decrypted.get_key_value(name)).collect();
         let (mut tree, alternative) = self.selection.trees(&ordered, locate)?;
-        self.seen_values.add(&tree, &secrets);
+        self.seen_values.add(&tree, old.map_or(&serde_json::Value::Null, |old| &old.tree), &secrets);
 
         let value =
             model::accept(&mut tree, &alternative, old, self.validate.as_ref(), &self.seen_values).await;
