@@ -150,10 +150,12 @@ func (l *loader[T]) runValidator(ctx context.Context, old, next *T, trees ...any
 
 	select {
 	case err := <-verdict:
+		// The time for masking does not count against the validator.
+		late := context.Cause(ctx)
 		if err != nil {
 			err = errors.New(l.censor.reason(err, trees...))
 		}
-		return cmp.Or(context.Cause(ctx), err)
+		return cmp.Or(late, err)
 	case <-ctx.Done():
 		return context.Cause(ctx)
 	}
