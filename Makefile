@@ -46,7 +46,7 @@ OLDEST_RUST := $(shell sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
 minimal-build: ## build with the oldest supported Rust and without RocksDB, and run the tour (requires rustup)
 	rustup toolchain install --profile minimal --no-self-update $(OLDEST_RUST)
 	RUSTUP_TOOLCHAIN=$(OLDEST_RUST) CARGO_TARGET_DIR=$(TARGET)/minimal $(MAKE) build ROCKSDB=no
-	$(PYTHON) testing/tour.py $(TARGET)/minimal/release/folkmoot
+	$(PYTHON) testing/e2e/docs/tour.py $(TARGET)/minimal/release/folkmoot
 
 # Each part is a target of an included file. PART_TIMEOUT limits each part, in seconds. The stages are: the builds; the
 # tests that compute; the tests that wait for real deadlines; the console and others that do both; and chaos, which

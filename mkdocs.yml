@@ -142,14 +142,14 @@ nav:
       - Testing:
           - Test tools: ../testing/README.md
           - The soak: ../testing/soak.md
-          - Robustness checks of etcd: ../testing/robustness/README.md
-          - Power cuts: ../testing/power_cuts/README.md
+          - Robustness checks of etcd: ../testing/faults/robustness/README.md
+          - Power cuts: ../testing/faults/power_cuts/README.md
           - Conformance of the SDKs: ../testing/conformance/README.md
           - Test vectors for Go: ../sdk-go/testdata/README.md
-          - Stories of releases: ../testing/stories/README.md
+          - Stories of releases: ../testing/e2e/rollouts/README.md
           - Third-party software: ../testing/compat/README.md
           - Mutants: mutants.md
-          - Ageing: ageing.md
+          - Soak test: soak-test.md
       # A folder stands for a list of its pages, followed by these pages.
       - Decisions: decisions/
 

@@ -103,7 +103,8 @@ cli-packages: ## package the binary that was built last as the command for pip a
 installs: cli-packages ## install that binary with pip, npm and tar in a Debian without compilers, and time the first put
 	scripts/release --binary '$(BINARY)' --out $(CLI_PACKAGES) archive
 	root=$$(scripts/setup which-plain-root) && bwrap --unshare-pid --unshare-net --die-with-parent --ro-bind "$$root" / \
-		--proc /proc --dev /dev --tmpfs /tmp --ro-bind $(CLI_PACKAGES) /mnt --ro-bind testing/installs.py /tmp/installs.py \
+		--proc /proc --dev /dev --tmpfs /tmp --ro-bind $(CLI_PACKAGES) /mnt \
+		--ro-bind testing/release/installs.py /tmp/installs.py \
 		env -i HOME=/tmp PATH=/opt/node_modules/.bin:/usr/bin:/bin PACKAGES=/mnt python3 /tmp/installs.py
 
 check-macos: setup setup-zig ## type-check the binary for macOS, and link it without RocksDB (requires rustup)

@@ -26,7 +26,7 @@ go-lint: setup-go
 	cmp testkit/member.sh sdk-go/folkmoottest/member.sh
 	go -C sdk-go mod tidy -diff
 	$(WITHOUT_CGO) go vet -C sdk-go ./...
-	$(WITHOUT_CGO) go build -C testing/staticcheck -o $(GO_BIN)/ tool
+	$(WITHOUT_CGO) go build -C scripts/staticcheck -o $(GO_BIN)/ tool
 	cd sdk-go && $(WITHOUT_CGO) $(GO_BIN)/staticcheck ./...
 	cd sdk-go && for example in ../examples/*/*.go; do \
 		$(WITHOUT_CGO) go vet $$example; $(WITHOUT_CGO) $(GO_BIN)/staticcheck $$example; done

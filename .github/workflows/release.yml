@@ -49,7 +49,7 @@ jobs:
         with: { persist-credentials: false }
       # `make dist` compares the binary with the newest etcd.
       - uses: actions/setup-go@b7ad1dad31e06c5925ef5d2fc7ad053ef454303e # v7.0.0
-        with: { go-version-file: testing/oracle/etcd/go.mod, cache: false }
+        with: { go-version-file: testing/differential/etcd/server/go.mod, cache: false }
       - id: setup
         run: make setup-dist
       - id: dist

@@ -1,4 +1,4 @@
-// Command sharer takes part in elections, jobs and groups, for testing/recipes/test_sharing.py.
+// Command sharer takes part in elections, jobs and groups, for testing/e2e/recipes/test_sharing.py.
 //
 //	sharer [-sets N] [-pause TIME] [-mode MODE] ENDPOINTS NAME
 package main

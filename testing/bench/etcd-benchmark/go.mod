@@ -1,5 +1,5 @@
-// Pins etcd's own benchmark tool for `make bench`. Keep the shared modules at the versions of testing/oracle/etcd, so
-// that Go compiles them once.
+// Pins etcd's own benchmark tool for `make bench`. Keep the shared modules at the versions of
+// testing/differential/etcd/server, so that Go compiles them once.
 module folkmoot/testing/bench/etcd-benchmark
 
 go 1.26.0

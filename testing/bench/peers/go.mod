@@ -1,4 +1,4 @@
-// Keep the shared modules at the versions of testing/oracle/etcd, so that Go compiles them once.
+// Keep the shared modules at the versions of testing/differential/etcd/server, so that Go compiles them once.
 module folkmoot/testing/bench/peers
 
 go 1.26.0

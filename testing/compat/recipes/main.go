@@ -1,4 +1,4 @@
-// Runs the recipes of etcd's client for Go, for the tests in testing/recipes.
+// Runs the recipes of etcd's client for Go, for the tests in testing/e2e/recipes.
 //
 // usage: recipes ENDPOINTS NAME
 //
@@ -36,7 +36,7 @@ func must[T any](value T, err error) T {
 	return value
 }
 
-// increment is the load of testing/recipes/stm_writers.rs, with the default isolation: serializable snapshot.
+// increment is the load of testing/e2e/recipes/stm_writers.rs, with the default isolation: serializable snapshot.
 func increment(client *clientv3.Client, name string, writers, each, width int) string {
 	var attempts atomic.Int64
 	var group sync.WaitGroup

@@ -1,4 +1,5 @@
-//! Members that start without a part of their data. `testing/slips.py` generates such cases for a lone member.
+//! Members that start without a part of their data. `testing/faults/operator_errors.py` generates such cases for a lone
+//! member.
 
 use std::fs;
 use std::path::Path;

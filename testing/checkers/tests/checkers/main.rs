@@ -1,5 +1,5 @@
-//! Tests the checkers with handwritten faults, and against a brute-force search. `testing/sim/tests/checkers.rs` tests
-//! them with the long histories of simulated clusters.
+//! Tests the checkers with handwritten faults, and against a brute-force search. `testing/simulation/tests/checkers.rs`
+//! tests them with the long histories of simulated clusters.
 
 mod brute_force;
 mod hand;

@@ -1,4 +1,5 @@
-//! Makes a healthy cluster sick in each documented way. `testing/operations/test_inspect.py` does so with processes.
+//! Makes a healthy cluster sick in each documented way. `testing/e2e/operations/test_inspect.py` does so with
+//! processes.
 
 use std::collections::BTreeSet;
 
