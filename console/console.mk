@@ -24,10 +24,10 @@ console: $(if $(filter no,$(CONSOLE)),,$(CONSOLE_PAGE)) ## build the pages that 
 console-lint: console/node_modules/.ready
 	$(IN_CONSOLE) npm run --silent lint
 
-# The gate's STORES lack etcd, so only the soak repeats the tests of the pages there, and runs those with @soak.
+# The gate's STORES lack etcd, so only the soak repeats the tests of the pages there, and runs those with @nightly.
 console-test: setup-test tools ## test the console in Chromium (ARGS='-g keys' selects tests)
 	$(IN_CONSOLE) ETCD="$$(../scripts/setup which-etcd)" npm test --silent -- --project tests \
-		$(if $(filter etcd,$(STORES)),,--grep-invert ' on etcd |@soak') $(ARGS)
+		$(if $(filter etcd,$(STORES)),,--grep-invert ' on etcd |@nightly') $(ARGS)
 
 console-pictures: setup-test tools ## write docs/console.png, and all pages in both themes to console/test-results
 	$(IN_CONSOLE) npm test --silent -- --project pictures

@@ -110,8 +110,8 @@ func TestJ5_J11_AStopLetsTheRunFinishOrMarksIt(t *testing.T) {
 }
 
 func TestJ10_WorkThatIgnoresItsTimeLimitLosesItsClaim(t *testing.T) {
-	if os.Getenv("FOLKMOOT_SOAK") == "" {
-		t.Skip("waits for 10 s, set FOLKMOOT_SOAK=1")
+	if os.Getenv("FOLKMOOT_NIGHTLY") == "" {
+		t.Skip("waits for 10 s, set FOLKMOOT_NIGHTLY=1")
 	}
 	r := newRecipeTest(t)
 	ctx, stop := context.WithCancel(r.ctx)

@@ -41,7 +41,7 @@ go-test: setup-go build
 
 go-soak: GO_PLATFORMS = darwin/arm64 linux/arm64 linux/386
 go-soak: setup-go build go-cross ## the same with long outages and fuzzing, and build for more processors
-	FOLKMOOT_SOAK=1 $(GO_TEST) -v -timeout 40m ./... $(ARGS)
+	FOLKMOOT_NIGHTLY=1 $(GO_TEST) -v -timeout 40m ./... $(ARGS)
 	for package in items schedule; do go test -C sdk-go/internal/$$package -run '^$$' -fuzz . -fuzztime 1m; done
 
 .PHONY: go-bench

@@ -191,7 +191,7 @@ $(DISCOVERY)/ready: testing/e2e/discovery/requirements.txt
 	touch $@
 
 discovery: setup-test tools $(DISCOVERY)/ready ## test the agent with dig, HAProxy, Prometheus, py-consul and gRPC
-	$(IN_DISCOVERY) -m pytest -q testing/e2e/discovery -m 'not soak' $(ARGS)
+	$(IN_DISCOVERY) -m pytest -q testing/e2e/discovery -m 'not nightly' $(ARGS)
 
 # The gate gives these tests two lanes. A new file belongs to the rest.
 ON_CONFIGURATION := test_configuration.py or test_publishing.py or test_secrets.py or test_templates.py
@@ -204,7 +204,7 @@ discovery-rest:
 
 discovery-soak: setup-test tools $(DISCOVERY)/ready ## also with the other gateways, Nomad, Vault, Go, Java and Node
 	testing/e2e/discovery/install $(DISCOVERY)
-	SOAK=1 $(IN_DISCOVERY) -m pytest -v testing/e2e/discovery $(ARGS)
+	NIGHTLY=1 $(IN_DISCOVERY) -m pytest -v testing/e2e/discovery $(ARGS)
 
 CONSUL := $(DISCOVERY)/consul/bin/consul
 $(CONSUL): | $(DISCOVERY)/ready
@@ -246,7 +246,7 @@ SUBJECTS ?= e2e/operations e2e/oncall e2e/member harness/python
 IN_OPERATIONS = FOLKMOOT_BINARY=$(abspath $(FOLKMOOT)) PATH="$$PATH:/usr/sbin" \
 	$(DISCOVERY)/bin/python -m pytest $(addprefix testing/,$(SUBJECTS))
 operations: setup-test tools $(DISCOVERY)/ready ## test moves from and to etcd, backups, lost members and deploy/
-	$(IN_OPERATIONS) -q -m 'not soak' --durations=5 $(ARGS)
+	$(IN_OPERATIONS) -q -m 'not nightly' --durations=5 $(ARGS)
 
 .PHONY: logins-bench
 logins-bench: build $(DISCOVERY)/ready ## measure puts during a flood of forged tokens
@@ -265,14 +265,14 @@ operations-rest:
 	$(MAKE) operations ARGS='$(patsubst %,--ignore=testing/e2e/operations/test_%.py,$(FILES_APART))'
 
 operations-soak: setup-test programs python-dev $(DISCOVERY)/ready ## also with large stores, S3, an upgrade, the image and a kubelet
-	SDK_PYTHON=$(PYTHON_ENV)/bin/python $(IN_OPERATIONS) -v -s -m soak $(ARGS)
+	SDK_PYTHON=$(PYTHON_ENV)/bin/python $(IN_OPERATIONS) -v -s -m nightly $(ARGS)
 
 # The soak has a part for each of these groups, so that a failure repeats only its own. A new file belongs to the rest.
-SOAK_backups := backups_soak buckets_soak
-SOAK_deploy := deploy_soak resize_soak
+SOAK_backups := backups_nightly buckets_nightly
+SOAK_deploy := deploy_nightly resize_nightly
 SOAK_migration := migration
-SOAK_scrub := damage_soak scrub_soak
-SOAK_service-accounts := service_accounts_soak
+SOAK_scrub := damage_nightly scrub_nightly
+SOAK_service-accounts := service_accounts_nightly
 SOAK_upgrades := upgrades
 SOAK_GROUPS := backups deploy migration scrub service-accounts upgrades
 SOAK_APART := $(foreach group,$(SOAK_GROUPS),$(SOAK_$(group)))
@@ -307,13 +307,13 @@ IN_RECIPES = $(IN_EXAMPLES) PYTHONPATH=. START=$(START) GO_RECIPES=$(GO_RECIPES)
 recipes recipes-soak formats-soak: setup-test tools python-dev node-dev go-dev go-recipes $(STARTER_JAR)
 
 recipes: ## test the recipes beside those of Go, and jobs and shards under faults
-	$(IN_RECIPES) -m pytest -q ../testing/e2e/recipes ../testing/e2e/formats -m 'not soak' $(ARGS)
+	$(IN_RECIPES) -m pytest -q ../testing/e2e/recipes ../testing/e2e/formats -m 'not nightly' $(ARGS)
 
 recipes-soak: ## the same with 1,000 ticks and many faults, and with deliberate bugs
-	$(IN_RECIPES) -m pytest -v -s ../testing/e2e/recipes -m soak $(ARGS)
+	$(IN_RECIPES) -m pytest -v -s ../testing/e2e/recipes -m nightly $(ARGS)
 
 formats-soak: ## pass 100,000 values through configurations, and compare 1,000 files with Spring Boot
-	$(IN_RECIPES) -m pytest -v -s ../testing/e2e/formats -m soak $(ARGS)
+	$(IN_RECIPES) -m pytest -v -s ../testing/e2e/formats -m nightly $(ARGS)
 
 stm-bench: tools python-dev go-recipes ## compare stm of the Rust SDK with that of Go
 	$(IN_RECIPES) ../testing/e2e/recipes/bench_stm.py $(ARGS)

@@ -63,7 +63,7 @@ test('a login at an issuer passes a balancer with TLS, and a logout ends it', as
   expect((await call(stage, 'access/session', {}, copy)).text).toContain('AUTH_FAILED')
 })
 
-test('an edit survives a new login at the issuer @soak', async ({ stage, page, ui }) => {
+test('an edit survives a new login at the issuer @nightly', async ({ stage, page, ui }) => {
   await cluster(stage)
   await stage.open('keys?key=team/a')
   await ui.button('Continue with staff').click()
@@ -317,7 +317,7 @@ test('a login keeps its issuer and its person, and survives faulty renewals', as
   expect(readFileSync(path, 'utf8')).not.toContain(guests.grants.at(-1)!.id_token)
 })
 
-test('a slow issuer fails no command, and each command reports a silent one @soak', async ({ stage, page }) => {
+test('a slow issuer fails no command, and each command reports a silent one @nightly', async ({ stage, page }) => {
   const { staff } = await cluster(stage)
   staff.idTokenSeconds = 10
   expire(await logInDevice(stage, page))
@@ -333,7 +333,7 @@ test('a slow issuer fails no command, and each command reports a silent one @soa
   expect(new Set(starts()).size).toBe(1)
 })
 
-test('a lock and a watch outlast several ID tokens and an outage of the issuer @soak', async ({ stage, page }) => {
+test('a lock and a watch outlast several ID tokens and an outage of the issuer @nightly', async ({ stage, page }) => {
   const { staff } = await cluster(stage)
   staff.idTokenSeconds = 10
   await logInDevice(stage, page)

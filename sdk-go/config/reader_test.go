@@ -259,7 +259,7 @@ func TestC14_CF5_CF6_ReadersOutlastAnOutageAndStartDuringIt(t *testing.T) {
 		isSilent bool
 	}
 	outages := []outage{{}}
-	if os.Getenv("FOLKMOOT_SOAK") == "1" {
+	if os.Getenv("FOLKMOOT_NIGHTLY") == "1" {
 		outages = append(outages, outage{2 * reportTTL, false}, outage{2 * reportTTL, true}, outage{5 * time.Minute, false})
 	}
 	for _, outage := range outages {
@@ -409,8 +409,8 @@ func TestCF5_TheGaugesShowTheReleaseAndAnOutage(t *testing.T) {
 }
 
 func TestCF4_ANamespaceThatOutgrowsItsViewIsRejectedAndFollowedAgain(t *testing.T) {
-	if os.Getenv("FOLKMOOT_SOAK") != "1" {
-		t.Skip("set FOLKMOOT_SOAK=1")
+	if os.Getenv("FOLKMOOT_NIGHTLY") != "1" {
+		t.Skip("set FOLKMOOT_NIGHTLY=1")
 	}
 	w := newWorld(t)
 	reader := w.watch("a")

@@ -27,7 +27,7 @@ const (
 	pollInterval = 10 * time.Millisecond
 )
 
-var isSoak = os.Getenv("FOLKMOOT_SOAK") == "1"
+var isNightly = os.Getenv("FOLKMOOT_NIGHTLY") == "1"
 
 func TestMain(m *testing.M) {
 	if os.Getenv(childVariable) != "" {

@@ -102,7 +102,7 @@ func TestC14_ServicesAreRegisteredAfterEachOutage(t *testing.T) {
 	t.Parallel()
 	plan := outage{ttl: 4 * time.Second, instances: 3}
 	lengths := []time.Duration{time.Second, 6 * time.Second}
-	if isSoak {
+	if isNightly {
 		plan = outage{ttl: 15 * time.Second, instances: 10}
 		lengths = []time.Duration{time.Second, 7 * time.Second, 14 * time.Second, 20 * time.Second, 5 * time.Minute}
 	}
@@ -155,7 +155,7 @@ func (o outage) run(t *testing.T) {
 		isOld := func(instance registry.Instance) bool { return instance.Health != registry.Degraded }
 		return len(slices.DeleteFunc(balancer.Instances(), isOld)) == o.instances
 	})
-	if !isSoak {
+	if !isNightly {
 		return
 	}
 	recovery := time.Since(ended).Round(time.Millisecond)

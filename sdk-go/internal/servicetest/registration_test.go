@@ -96,7 +96,7 @@ func TestR16_ANewReasonIsWrittenOnceAMinuteAndIsNoEvent(t *testing.T) {
 	f.equal(f.resolve()[0].Reason, "first line")
 	f.equal(len(f.next(subscription).Added), 1)
 
-	if isSoak {
+	if isNightly {
 		time.Sleep(time.Minute)
 		f.awaitReason("second")
 	}

@@ -85,7 +85,7 @@ func restartUnderLoad(f *fixture, p protocol, rounds int, beforeStop func(backen
 
 func TestR4_RollingRestartsWithADrainFailNoCall(t *testing.T) {
 	rounds := 1
-	if isSoak {
+	if isNightly {
 		rounds = 10
 	}
 	forEachProtocol(t, func(f *fixture, p protocol) {

@@ -62,7 +62,7 @@ def test_views_registrations_and_drains_survive_a_crash_during_an_outage(stage):
     until(lambda: stage.addresses("api") == ["10.0.0.4"])
 
 
-@pytest.mark.soak
+@pytest.mark.nightly
 @on_both_stores
 def test_no_lookup_fails_and_no_record_is_deleted_in_outages_around_the_ttl(stage):
     stage.start_agent("--ttl=15")

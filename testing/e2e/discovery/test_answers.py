@@ -125,7 +125,7 @@ def test_a_registration_beyond_a_quota_is_refused_and_undone(stage):
     assert list(stage.api("/v1/agent/services").body) == ["first"]
 
 
-@pytest.mark.soak
+@pytest.mark.nightly
 def test_a_registration_that_the_store_refuses_after_an_outage_is_reported(stage):
     stage.start_agent()
     stage.register(Name="first")

@@ -55,7 +55,7 @@ def bytes_for_a_change(folder, count):
         return (after_singles - at_start) // SINGLE_CHANGES, (at_end - after_singles) // (count * len(ports))
 
 
-@pytest.mark.soak
+@pytest.mark.nightly
 def test_the_bytes_for_a_change_do_not_grow_with_the_registry(tmp_path):
     small = bytes_for_a_change(tmp_path / "small", 1_000)
     large = bytes_for_a_change(tmp_path / "large", 100_000)

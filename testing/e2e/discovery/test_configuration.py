@@ -265,7 +265,7 @@ def test_no_undefined_value_reaches_a_file(stage):
     assert (stage.folder / "out").read_text() == '"1-2"'
 
 
-@pytest.mark.soak
+@pytest.mark.nightly
 def test_nginx_follows_the_rendered_file_and_never_gets_a_bad_one(stage):
     template = re.search(r"```jinja\n(.*?)```", (HERE / "../../../docs/templates.md").read_text(), re.DOTALL)[1]
     stage.write("nginx.j2", template.replace("8000", str(stage.front)))

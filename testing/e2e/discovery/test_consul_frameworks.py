@@ -13,7 +13,7 @@ import pytest
 from stage import java, request, until
 from test_consul_programs import Agent, Consul
 
-pytestmark = pytest.mark.soak
+pytestmark = pytest.mark.nightly
 
 ADDRESS = "127.0.0.1"
 REGISTER = "agent/service/register"

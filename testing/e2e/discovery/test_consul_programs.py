@@ -15,7 +15,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from stage import CONDA, HERE, INSTALLED, PATIENCE, Stage, kill, request, until
 
-pytestmark = pytest.mark.soak
+pytestmark = pytest.mark.nightly
 
 STATEFUL = INSTALLED / "stateful/bin"
 UNPRIVILEGED = ["unshare", "--map-user=65534", "--map-group=65534", "--pid", "--kill-child", "--mount-proc"]

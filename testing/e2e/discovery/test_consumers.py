@@ -1,6 +1,6 @@
 """Unchanged programs, with the configurations from their guides in docs/gateways.
 
-The gate waits until a consumer has noticed a drain. With SOAK=1, the drain lasts only as long as the guide says, the
+The gate waits until a consumer has noticed a drain. With NIGHTLY=1, the drain lasts only as long as the guide says, the
 outages of the agent and the store are long, and the split of the weights is measured.
 """
 
@@ -15,16 +15,16 @@ import time
 import pytest
 from stage import CONDA, HERE, INSTALLED, PATIENCE, java, kill, request, until
 
-IS_SOAK = bool(os.environ.get("SOAK"))
-OUTAGE = 60 if IS_SOAK else 0
-AGENT_OUTAGE = 45 if IS_SOAK else 2
+IS_NIGHTLY = bool(os.environ.get("NIGHTLY"))
+OUTAGE = 60 if IS_NIGHTLY else 0
+AGENT_OUTAGE = 45 if IS_NIGHTLY else 2
 """Seconds. The short outage outlasts the TTL of an answer, and the long one the common timeout of 30 s."""
 FABIO = os.environ.get("FABIO")
 """The path of Fabio, which neither Debian nor conda-forge has. Its story runs only with this variable."""
 
 
-def soak(*values):
-    return pytest.param(*values, marks=pytest.mark.soak)
+def nightly(*values):
+    return pytest.param(*values, marks=pytest.mark.nightly)
 
 
 def spring(stage, _file):
@@ -114,10 +114,10 @@ class Load:
     [
         ("haproxy", None),
         ("grpc", "python"),
-        *[soak(gateway, None) for gateway in ("nginx", "caddy", "traefik", "envoy", "spring")],
-        *([soak("fabio", None)] if FABIO else []),
-        *[soak("grpc", language) for language in ("go", "java", "node")],
-        soak("envoy", "proxied"),
+        *[nightly(gateway, None) for gateway in ("nginx", "caddy", "traefik", "envoy", "spring")],
+        *([nightly("fabio", None)] if FABIO else []),
+        *[nightly("grpc", language) for language in ("go", "java", "node")],
+        nightly("envoy", "proxied"),
     ],
 )
 def test_no_request_fails_in_a_rolling_restart_or_without_store_and_agent(stage, guide, client):
@@ -133,7 +133,7 @@ def test_no_request_fails_in_a_rolling_restart_or_without_store_and_agent(stage,
             "--tag=traefik.http.routers.api.rule=PathPrefix(`/`)",
             "--tag=urlprefix-/",
         ]
-        flags += [f"--drain={drain}s"] if IS_SOAK else ["--drain=1h", "--ttl=600"]
+        flags += [f"--drain={drain}s"] if IS_NIGHTLY else ["--drain=1h", "--ttl=600"]
         running[name] = (
             backend,
             stage.start(name, *stage.client, "registry", "register", "api", f"127.0.0.1:{port}", *flags),
@@ -143,7 +143,7 @@ def test_no_request_fails_in_a_rolling_restart_or_without_store_and_agent(stage,
         backend, registration = running.pop(name)
         before_drain = len(load.results)
         registration.terminate()
-        if not IS_SOAK:
+        if not IS_NIGHTLY:
             load.settles_on(running)
             registration.terminate()
         assert registration.wait(PATIENCE) == 0
@@ -197,7 +197,7 @@ def test_no_request_fails_in_a_rolling_restart_or_without_store_and_agent(stage,
     load.settles_on(running)
     load.assert_no_failure("return of the agent and the store")
 
-    if IS_SOAK and guide not in ("spring", "caddy", "fabio"):
+    if IS_NIGHTLY and guide not in ("spring", "caddy", "fabio"):
         # gRPC picks at random. The margin is more than four standard deviations.
         while len(load.results) < 5000:
             load.settles_on(running)
@@ -220,7 +220,7 @@ def start_with_one_instance(stage, guide, settings):
     return load
 
 
-@pytest.mark.soak
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("guide", "line"), [("haproxy", "hold timeout"), ("caddy", "grace_period"), ("caddy", "reverse_proxy @unresolved")]
 )
@@ -231,7 +231,7 @@ def test_the_outage_of_the_agent_finds_a_guide_without_this_line(stage, guide, l
     assert set(load.take()) & {"error 502", "error 503"}
 
 
-@pytest.mark.soak
+@pytest.mark.nightly
 @pytest.mark.parametrize("guide", ["haproxy", "spring"])
 def test_the_last_list_does_not_outlive_an_empty_answer(stage, guide):
     load = start_with_one_instance(stage, guide, stage.guide(guide))
@@ -239,7 +239,7 @@ def test_the_last_list_does_not_outlive_an_empty_answer(stage, guide):
     load.settles_on(["error 503"])
 
 
-@pytest.mark.soak
+@pytest.mark.nightly
 def test_caddy_passes_on_the_body_of_a_request_without_the_agent(stage):
     load = start_with_one_instance(stage, "caddy", stage.guide("caddy"))
     stage.stop_agent()
@@ -249,7 +249,7 @@ def test_caddy_passes_on_the_body_of_a_request_without_the_agent(stage):
     assert request(stage.front, "/", body, "POST").body == body
 
 
-@pytest.mark.parametrize(("program", "block"), [("prometheus", 0), soak(CONDA / "prometheus", 1)])
+@pytest.mark.parametrize(("program", "block"), [("prometheus", 0), nightly(CONDA / "prometheus", 1)])
 def test_prometheus_follows_the_instances_and_finds_them_without_the_store(stage, program, block):
     def start(name):
         backend, port = stage.start_backend("http", name)
@@ -297,7 +297,7 @@ def test_py_consul_registers_waits_for_a_change_and_reads_without_the_store(stag
     assert [one["ServiceID"] for one in consul.catalog.service("api")[1]] == ["api"]
 
 
-@pytest.mark.soak
+@pytest.mark.nightly
 def test_only_an_unsealed_vault_is_found(stage):
     stage.start_agent()
     settings = f"""

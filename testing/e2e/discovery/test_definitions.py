@@ -90,7 +90,7 @@ def test_each_result_sets_the_status_and_a_short_failure_removes_nothing(stage):
     assert [seen.get(timeout=PATIENCE) for _ in range(5)] == ["critical", "passing", "critical", "critical", "passing"]
 
 
-@pytest.mark.soak
+@pytest.mark.nightly
 def test_a_failure_of_a_minute_removes_the_instance(stage):
     stage.start_agent()
     start = time.monotonic()

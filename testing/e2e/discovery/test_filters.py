@@ -189,7 +189,7 @@ def consul(stage):
     return ports["http"]
 
 
-@pytest.mark.soak
+@pytest.mark.nightly
 def test_generated_expressions_select_the_same_rows_as_in_consul(stage, consul):
     rng = random.Random(SEED)
     populate(consul)
@@ -228,7 +228,7 @@ def test_generated_expressions_select_the_same_rows_as_in_consul(stage, consul):
     assert min(outcomes[name] for name in ("refused", "all", "some", "none")) > EXPRESSIONS / 20
 
 
-@pytest.mark.soak
+@pytest.mark.nightly
 def test_generated_regular_expressions_have_the_same_meaning_as_in_consul(stage, consul):
     rng = random.Random(SEED)
     for port in consul, stage.http:

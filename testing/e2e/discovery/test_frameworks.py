@@ -147,7 +147,7 @@ def test_writes_and_unsupported_uses_are_refused(stage):
     assert stage.revision() == before
 
 
-@pytest.mark.soak
+@pytest.mark.nightly
 @on_both_stores
 def test_the_records_of_the_real_libraries_come_and_go(stage):
     program = stage.folder / "frameworks"

@@ -14,7 +14,7 @@ from harness import b64
 from stage import kill, request, until
 
 WRITES = ["--kv-prefix=consul/", "--kv-writes"]
-STORES = ["folkmoot", pytest.param("etcd", marks=pytest.mark.soak)]
+STORES = ["folkmoot", pytest.param("etcd", marks=pytest.mark.nightly)]
 
 
 def put(stage, target, value="x", **options):
@@ -186,7 +186,7 @@ def test_a_repeated_heartbeat_waits_for_the_write_of_the_first(stage):
         assert stage.api("/v1/health/service/db?passing").body == []
 
 
-@pytest.mark.soak
+@pytest.mark.nightly
 def test_s_2b_silently_dead_connections_cost_no_lock_and_no_instance(stage):
     relay = Relay(stage)
     stage.start_agent(*WRITES, "--ttl=12")
@@ -294,7 +294,7 @@ def test_an_outage_fails_writes_and_the_query_of_a_holder_but_no_stale_read(stag
     assert row(stage, "lock")["Session"] == holder
 
 
-@pytest.mark.soak
+@pytest.mark.nightly
 def test_a_holder_that_is_silently_cut_off_gets_errors_before_its_session_ends(stage):
     stage.start_agent(*WRITES, "--ttl=15")
     holder = hold(stage, "lock")
@@ -315,7 +315,7 @@ def test_a_holder_that_is_silently_cut_off_gets_errors_before_its_session_ends(s
     assert row(stage, "lock")["Session"] == holder
 
 
-@pytest.mark.soak
+@pytest.mark.nightly
 @pytest.mark.parametrize("name_bytes", [8, 3800])
 def test_the_sessions_of_many_creators_end_at_the_limit_and_can_be_listed(stage, name_bytes):
     stage.start_agent(*WRITES)
@@ -395,7 +395,7 @@ def test_records_of_other_clients_of_the_store_do_no_harm(stage):
     assert stage.api("/v1/kv/.folkmoot/?recurse").status == 404
 
 
-@pytest.mark.soak
+@pytest.mark.nightly
 @pytest.mark.parametrize("stage", STORES, indirect=True)
 def test_a_session_lasts_twice_its_ttl_after_a_renewal_and_then_its_delay_begins(stage):
     stage.start_agent(*WRITES)

@@ -330,7 +330,7 @@ class Cluster:
         return current
 
 
-@pytest.mark.parametrize("store", ["folkmoot", pytest.param("etcd", marks=pytest.mark.soak)])
+@pytest.mark.parametrize("store", ["folkmoot", pytest.param("etcd", marks=pytest.mark.nightly)])
 def test_locks_and_cas_are_linearizable_under_faults(site, store):
     faults = FAULTS if store == "folkmoot" else ETCD_FAULTS
     cluster = Cluster(site, FOLKMOOT if store == "folkmoot" else os.environ["ETCD"])
@@ -350,11 +350,11 @@ def test_locks_and_cas_are_linearizable_under_faults(site, store):
         assert all(counts[name] for name in ("read", "txn", "unlock", "end", "expired", UNKNOWN, REFUSED)), counts
 
 
-SOAK_BUGS = ["stale reads", "unconditional cas", "unconditional lock"]
+NIGHTLY_BUGS = ["stale reads", "unconditional cas", "unconditional lock"]
 
 
 @pytest.mark.parametrize(
-    "bug", ["different prefixes", *(pytest.param(bug, marks=pytest.mark.soak) for bug in SOAK_BUGS)]
+    "bug", ["different prefixes", *(pytest.param(bug, marks=pytest.mark.nightly) for bug in NIGHTLY_BUGS)]
 )
 def test_the_run_finds_a_known_bug(site, bug):
     cluster = Cluster(site, bug=bug)

@@ -21,7 +21,7 @@ from test_cache import put as put_fleet
 from test_neighbours import ADS, SMALL, assignments, field
 
 ABSENT_WATCHES_MAX = 128
-STORES = ["folkmoot", pytest.param("etcd", marks=pytest.mark.soak)]
+STORES = ["folkmoot", pytest.param("etcd", marks=pytest.mark.nightly)]
 
 
 def put(stage, key, host="10.0.0.1", **metadata):
@@ -296,7 +296,7 @@ def test_a_store_that_is_replaced_behind_a_running_agent_is_read_again(stage):
     assert stage.api("/v1/health/service/web?consistent").body[0]["Service"]["Address"] == "10.0.0.4"
 
 
-@pytest.mark.soak
+@pytest.mark.nightly
 def test_a_service_is_kept_if_its_idle_time_ends_before_a_frozen_store_is_noticed(stage):
     put(stage, "web/1")
     stage.start_agent("--on-demand", "--idle-ttl=5s")
@@ -306,7 +306,7 @@ def test_a_service_is_kept_if_its_idle_time_ends_before_a_frozen_store_is_notice
     assert stage.addresses("web") == ["10.0.0.1"]
 
 
-@pytest.mark.soak
+@pytest.mark.nightly
 def test_a_registration_is_reported_only_while_it_is_unwritten(stage):
     stage.start_agent("--on-demand")
     stage.store.kill()
@@ -317,7 +317,7 @@ def test_a_registration_is_reported_only_while_it_is_unwritten(stage):
     assert followed(stage) == {}
 
 
-@pytest.mark.soak
+@pytest.mark.nightly
 def test_its_memory_does_not_grow_with_the_registry(stage):
     def peak_kilobytes(numbers):
         stage.start_agent("--on-demand", f"--data-dir=agent-{numbers.stop}")
@@ -335,7 +335,7 @@ def test_its_memory_does_not_grow_with_the_registry(stage):
     assert large <= 1.2 * small
 
 
-@pytest.mark.soak
+@pytest.mark.nightly
 def test_envoy_works_with_the_named_cluster_of_the_guide(stage):
     cluster = re.search(r"```yaml\n(.*?)```", (HERE / "../../../docs/agent-on-demand.md").read_text(), re.DOTALL)[1]
     config = (
@@ -348,7 +348,7 @@ def test_envoy_works_with_the_named_cluster_of_the_guide(stage):
     until(lambda: request(stage.front, "/").status == 200)
 
 
-@pytest.mark.soak
+@pytest.mark.nightly
 def test_a_restart_beside_a_full_store_keeps_only_the_wanted_instances(stage):
     def stored():
         return stage.cli("get", "--prefix", "--keys-only", "services/default/").split()

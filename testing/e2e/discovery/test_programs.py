@@ -38,7 +38,7 @@ def test_the_requests_of_kratos_get_back_the_endpoints_that_it_registered(stage)
     assert {name: tagged[name] for name in tagged.keys() - {"lan_ipv4", "wan_ipv4"}} == endpoints
 
 
-@pytest.mark.soak
+@pytest.mark.nightly
 def test_consul_client_for_java_decodes_the_responses_and_its_caches_follow(stage):
     stage.start_agent("--kv-prefix=consul/")
     program = stage.start("program", *java("consul-client"), f"http://127.0.0.1:{stage.http}")
@@ -68,7 +68,7 @@ def test_consul_client_for_java_decodes_the_responses_and_its_caches_follow(stag
     until(lambda: list(stage.api("/v1/agent/services").body) == ["api-2"])
 
 
-@pytest.mark.soak
+@pytest.mark.nightly
 def test_spring_cloud_consul_config_receives_a_change_before_its_query_times_out(stage):
     stage.cli("put", "consul/config/shop/greeting", "hello")
     stage.start_agent("--kv-prefix=consul/")
@@ -116,7 +116,7 @@ def start_nomad(stage):
     until(lambda: stage.addresses("http.nomad") and stage.addresses("nomad-client"))
 
 
-@pytest.mark.soak
+@pytest.mark.nightly
 def test_nomad_deploys_a_job_with_a_service_and_registers_it_only_once(stage):
     def run_job_command(verb, argument):
         command = [CONDA / "nomad", "job", verb, f"-address=http://127.0.0.1:{stage.front}", argument]

@@ -24,9 +24,9 @@ SCHEMA = {
 }
 
 both_stores = pytest.mark.parametrize(
-    "stage", ["folkmoot", pytest.param("etcd", marks=pytest.mark.soak)], indirect=True
+    "stage", ["folkmoot", pytest.param("etcd", marks=pytest.mark.nightly)], indirect=True
 )
-rounds = pytest.mark.parametrize("rounds", [1, pytest.param(12, marks=pytest.mark.soak)])
+rounds = pytest.mark.parametrize("rounds", [1, pytest.param(12, marks=pytest.mark.nightly)])
 
 
 class Key:
@@ -101,7 +101,7 @@ def any_file_has_mark(folder, pattern):
 
 @both_stores
 @pytest.mark.parametrize(
-    "is_encrypted", [True, pytest.param(False, marks=pytest.mark.soak)], ids=["encrypted", "control"]
+    "is_encrypted", [True, pytest.param(False, marks=pytest.mark.nightly)], ids=["encrypted", "control"]
 )
 def test_cf_24_a_marked_secret_is_in_no_disk_backup_log_cache_or_error(stage, is_encrypted):
     has_backups = stage.store.program == FOLKMOOT
@@ -381,7 +381,7 @@ def test_cf_25_a_purge_removes_replaced_secrets_and_their_digests_and_keeps_the_
     assert shop.tree() == {"token": "newer", "db": {"password": "new", "port": 1}}
 
 
-@pytest.mark.soak
+@pytest.mark.nightly
 def test_a_purge_names_its_user_keeps_the_author_and_is_no_new_release(stage):
     stage.cli("user", "add", "root:pw")
     stage.cli("auth", "enable")

@@ -58,7 +58,7 @@ def marks(values):
     return set(re.findall(r"mark\d+", json.dumps(values)))
 
 
-@pytest.mark.soak
+@pytest.mark.nightly
 def test_cf_3_generated_files_mean_the_same_as_in_spring_boot(site, member):
     rng = random.Random(SEED)
     cases = []

@@ -118,7 +118,7 @@ def changed_for_model(config, kind, entries):
     return [one for one in entries if found[one.name] != expected[one.name]]
 
 
-@pytest.mark.parametrize(("total", "size"), [(1, 200), pytest.param(100_000, 2000, marks=pytest.mark.soak)])
+@pytest.mark.parametrize(("total", "size"), [(1, 200), pytest.param(100_000, 2000, marks=pytest.mark.nightly)])
 def test_cf_11_generated_values_arrive_as_written(member, client, total, size):
     rng = random.Random(SEED)
     count = 0

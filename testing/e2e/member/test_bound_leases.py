@@ -95,7 +95,7 @@ def sockets(process):
     return {link for link in map(os.readlink, Path(f"/proc/{process.pid}/fd").iterdir()) if "socket" in link}
 
 
-@pytest.mark.soak
+@pytest.mark.nightly
 def test_s_14_a_client_says_goodbye_to_a_paused_member(site):
     member = site.member().start("--log-level=debug")
     holder = start([member], "lock --bind-lease --ttl=60 l")
@@ -113,7 +113,7 @@ def test_s_14_a_client_says_goodbye_to_a_paused_member(site):
     assert member.log.read_text().count("without a goodbye") == 1
 
 
-@pytest.mark.parametrize("rounds", [3, pytest.param(100, marks=pytest.mark.soak)])
+@pytest.mark.parametrize("rounds", [3, pytest.param(100, marks=pytest.mark.nightly)])
 def test_s_14_no_live_instance_is_dropped_while_members_fail(site, rounds):
     members = start_all(site.cluster())
     choices = random.Random(1)

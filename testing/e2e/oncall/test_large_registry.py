@@ -171,6 +171,6 @@ def test_the_lists_of_a_large_registry_are_complete_and_need_the_right_to_read_i
     assert {problem["kind"] for problem in problems} == {"unchecked"}
 
 
-@pytest.mark.soak
+@pytest.mark.nightly
 def test_the_lists_of_a_million_instances_are_complete(site):
     check_lists(site, services=20_000, record=ORDINARY, steady_seconds=STEADY_SECONDS)

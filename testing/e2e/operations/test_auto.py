@@ -125,7 +125,7 @@ def test_a_directory_that_has_held_a_member_prevents_a_bootstrap(site):
     waits(used, "delete its file LOCK")
 
 
-@pytest.mark.soak
+@pytest.mark.nightly
 @pytest.mark.parametrize("seed, count", [(1, 3), (2, 3), (3, 5)])
 def test_bootstrap_and_replacement_survive_kills(site, seed, count):
     choice, members = random.Random(seed), site.cluster(count)
@@ -151,7 +151,7 @@ def test_bootstrap_and_replacement_survive_kills(site, seed, count):
         assert all(until(member.keys) == keys and len(voters(member)) == count for member in members)
 
 
-@pytest.mark.soak
+@pytest.mark.nightly
 def test_waiting_members_join_a_forced_survivor_and_an_old_volume_stays_out(site):
     members = survivor, first, second = start_all(site.cluster(), AUTO)
     survivor.put("key", "value")

@@ -1,4 +1,4 @@
-"""Renders and validates the files of deploy/. test_deploy_soak.py runs them."""
+"""Renders and validates the files of deploy/. test_deploy_nightly.py runs them."""
 
 import base64
 import json

@@ -17,8 +17,8 @@ QUICKLY = "--command-timeout=1s"
 NO_SYNC = "--unsafe-no-fsync"
 
 
-def in_soak(*values):
-    return pytest.param(*values, marks=pytest.mark.soak)
+def nightly(*values):
+    return pytest.param(*values, marks=pytest.mark.nightly)
 
 
 def run_inspect(member, *flags):
@@ -98,7 +98,7 @@ def test_hanging_members_degrade_the_cluster_and_then_fail_it(site):
     assert run_inspect(first, "--endpoints=ftp://nowhere", QUICKLY).returncode == 2
 
 
-@pytest.mark.soak
+@pytest.mark.nightly
 @pytest.mark.parametrize("login", [[], ["--user=root:secret"]])
 def test_the_answer_takes_under_five_seconds_however_many_members_hang(site, login):
     members = start_all(site.cluster(5))
@@ -167,7 +167,7 @@ def test_a_wrong_peer_url_is_reported_while_the_old_connections_work(site):
     expect(first, "sound")
 
 
-@pytest.mark.soak
+@pytest.mark.nightly
 def test_a_firewall_that_blocks_only_new_connections_is_reported(site):
     first, _, third = members = site.cluster()
     hidden_port = site.port()
@@ -213,7 +213,7 @@ def test_nothing_unchecked_is_called_sound(site):
     assert "Not checked" in text and "Nothing needs attention" not in text
 
 
-@pytest.mark.soak
+@pytest.mark.nightly
 def test_a_wrong_clock_is_reported(site):
     (site.folder / "clock.c").write_text("""
         #include <sys/syscall.h>
@@ -246,7 +246,7 @@ def test_an_alarm_fails_the_cluster(site):
         assert alarm in member.run("alarm", "disarm")
 
 
-@pytest.mark.parametrize("engine", ["rocksdb", in_soak("btree"), in_soak("memory")])
+@pytest.mark.parametrize("engine", ["rocksdb", nightly("btree"), nightly("memory")])
 def test_files_that_vanish_below_a_running_member_are_reported(site, engine):
     member = site.member().start(f"--storage-engine={engine}")
     expect(member, "sound")
@@ -301,7 +301,7 @@ def test_limits_are_reported_before_they_are_reached(site):
     until(lambda: "--max-connections" in expect(member, "degraded", "limit"))
 
 
-@pytest.mark.soak
+@pytest.mark.nightly
 def test_a_quota_is_reported_before_it_is_reached(site):
     member = site.member().start(NO_SYNC, "--storage-engine=memory", "--quota-backend-bytes=20000000")
     for number in range(34):
@@ -310,7 +310,7 @@ def test_a_quota_is_reported_before_it_is_reached(site):
     assert firing(member) == {"QuotaNearlyUsed"}
 
 
-@pytest.mark.soak
+@pytest.mark.nightly
 def test_keys_that_fill_the_memory_fail_the_cluster(site):
     member = site.member().start(NO_SYNC, f"--max-memory-bytes={256 << 20}")
     with pytest.raises(ErrorResponse, match="memory"):
@@ -320,7 +320,7 @@ def test_keys_that_fill_the_memory_fail_the_cluster(site):
     expect(member, "failed", "memory-full limit", "--no-hash", "--max-keys=1")
 
 
-@pytest.mark.soak
+@pytest.mark.nightly
 def test_a_disk_is_reported_before_it_is_full(site):
     disk = site.folder / "disk"
     disk.mkdir()
@@ -371,10 +371,10 @@ def member_with_tls(site, short_lived=None):
 @pytest.mark.parametrize(
     "name, problem",
     [
-        in_soak("server", "client certificate"),
+        nightly("server", "client certificate"),
         ("middle", 'client authority "CN=middle"'),
-        in_soak("users", 'client authority "CN=users"'),
-        in_soak("accepting", "peer certificate"),
+        nightly("users", 'client authority "CN=users"'),
+        nightly("accepting", "peer certificate"),
         ("dialling", "peer certificate"),
         ("peers", 'peer authority "CN=peers"'),
     ],

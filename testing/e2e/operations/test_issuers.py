@@ -92,7 +92,7 @@ def wrong_token(issuer, stranger, generator):
     return make(), reason
 
 
-@pytest.mark.parametrize("count", [400, pytest.param(100_000, marks=pytest.mark.soak)])
+@pytest.mark.parametrize("count", [400, pytest.param(100_000, marks=pytest.mark.nightly)])
 def test_each_algorithm_logs_in_and_no_token_with_one_fault_does(site, count):
     issuer = Issuer(site)
     issuer.keys = [Key(algorithm, algorithm) for algorithm in ALGORITHMS]
@@ -170,7 +170,7 @@ def test_a_login_ends_with_its_token(site):
         assert "invalid auth token" in refusal(member, WHO_AM_I, token)
 
 
-@pytest.mark.parametrize("failed_logins", [1, pytest.param(12, marks=pytest.mark.soak)])
+@pytest.mark.parametrize("failed_logins", [1, pytest.param(12, marks=pytest.mark.nightly)])
 def test_a_watch_outlasts_each_state_of_a_late_rotation(site, failed_logins):
     issuer = Issuer(site)
     [member] = start(site, issuer.settings())

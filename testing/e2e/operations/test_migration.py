@@ -113,7 +113,7 @@ def state(member, has_auth=False):
     }
 
 
-@pytest.mark.parametrize("seed", [pytest.param(START + n, marks=[pytest.mark.soak] * (n >= 4)) for n in range(300)])
+@pytest.mark.parametrize("seed", [pytest.param(START + n, marks=[pytest.mark.nightly] * (n >= 4)) for n in range(300)])
 def test_a_random_history_moves_in_and_out(site, seed):
     chance, source, target, has_auth = random.Random(seed), VERSIONS[seed % 2], VERSIONS[seed // 2 % 2], seed % 3 < 2
     login = ["--user=root:root-pw"] if has_auth else []
@@ -322,7 +322,7 @@ def test_a_fenced_member_expires_no_lease(site):
     until(lambda: not member.keys())
 
 
-@pytest.mark.soak
+@pytest.mark.nightly
 def test_a_million_keys_move_under_writes(site):
     """Prints the figures of docs/migration.md."""
     etcd, member, chance = start_etcd(site), site.member(), random.Random(START)

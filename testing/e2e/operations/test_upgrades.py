@@ -90,7 +90,7 @@ def test_only_the_tools_of_folkmoot_show_the_real_version(site):
     assert version(member, site.folder / "etcdctl") == member.call("maintenance/status")["version"] == "3.7.0"
 
 
-@pytest.mark.parametrize("copies", [4, pytest.param(40, marks=pytest.mark.soak)])
+@pytest.mark.parametrize("copies", [4, pytest.param(40, marks=pytest.mark.nightly)])
 def test_a_copy_of_a_live_directory_is_correct_or_refused(site, copies):
     member, opened = site.member().start(), 0
     writer = Writer([member])
@@ -193,7 +193,7 @@ def test_the_previous_release_restores_only_backups_from_before_the_finalization
     assert all(NEWER_FORMAT in error for error in restore_with_previous_release("after.db", fails=True))
 
 
-@pytest.mark.soak
+@pytest.mark.nightly
 @pytest.mark.parametrize("direction", ["from-previous", "to-next"])
 def test_a_rolling_upgrade_and_rollback_under_load_lose_nothing(site, request, direction):
     previous = request.getfixturevalue("previous") if direction == "from-previous" else FOLKMOOT
@@ -245,7 +245,7 @@ def test_a_rolling_upgrade_and_rollback_under_load_lose_nothing(site, request, d
     print(f"{len(writer.written)} acknowledged writes, {next(reads)} reads, {len(watched)} events")
 
 
-@pytest.mark.soak
+@pytest.mark.nightly
 def test_a_rollback_keeps_the_users_of_issuers_and_tokens_and_lets_none_of_them_in(site, previous):
     provider = issuer.Issuer(site)
     [member] = issuer.start(site, provider.settings())

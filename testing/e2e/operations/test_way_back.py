@@ -37,7 +37,7 @@ def cluster_id(member):
 @pytest.mark.parametrize(
     ("version", "ours", "theirs"),
     [
-        pytest.param(version, ours, theirs, marks=[pytest.mark.soak] if ours != theirs else [])
+        pytest.param(version, ours, theirs, marks=[pytest.mark.nightly] if ours != theirs else [])
         for version in VERSIONS
         for ours in TOKENS
         for theirs in TOKENS

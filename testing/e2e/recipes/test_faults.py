@@ -178,7 +178,7 @@ def rejects(check, events, text):
         check(events)
 
 
-@pytest.mark.parametrize("ticks", [20, pytest.param(1000, marks=pytest.mark.soak)])
+@pytest.mark.parametrize("ticks", [20, pytest.param(1000, marks=pytest.mark.nightly)])
 def test_j_1_j_4_each_tick_is_recorded_once_while_replicas_are_killed_and_paused(stage, dice, ticks):
     faults = dice.choices(["kill", "kill", "pause", "expire"], k=ticks // 25) or ["expire"]
     events = run_job(stage, dice, ticks, faults)
@@ -197,7 +197,7 @@ def test_j_1_j_4_each_tick_is_recorded_once_while_replicas_are_killed_and_paused
     rejects(check_ticks, [*events, work], "without the claim")
 
 
-@pytest.mark.parametrize("rounds", [0, pytest.param(4, marks=pytest.mark.soak)], ids=["dose", "whole"])
+@pytest.mark.parametrize("rounds", [0, pytest.param(4, marks=pytest.mark.nightly)], ids=["dose", "whole"])
 def test_g_1_g_2_a_partition_has_one_owner_while_members_come_and_go(stage, dice, rounds):
     faults = ["kill", "pause", "expire", "isolate", "revoke", "store"] * rounds or ["revoke"]
     dice.shuffle(faults)
@@ -214,13 +214,13 @@ def test_g_1_g_2_a_partition_has_one_owner_while_members_come_and_go(stage, dice
     rejects(check_partitions, [*events[:at], work, twin], "two owners")
 
 
-@pytest.mark.soak
+@pytest.mark.nightly
 @pytest.mark.parametrize(("bug", "text"), [("unfenced", "without the claim"), ("forgetful", "missed")])
 def test_a_job_with_a_bug_is_detected(stage, dice, bug, text):
     rejects(check_ticks, run_job(stage, dice, 50, ["expire"] * 5, bug), text)
 
 
-@pytest.mark.soak
+@pytest.mark.nightly
 def test_owners_without_a_fence_are_detected(stage, dice):
     events, _ = run_shards(stage, dice, ["expire"], "unfenced")
     rejects(check_partitions, events, "without the claim")

@@ -49,7 +49,7 @@ def pool():
 
 
 # The stage ends before the pool, because closing its client ends the calls that still wait.
-@pytest.fixture(params=["folkmoot", pytest.param("etcd", marks=pytest.mark.soak)])
+@pytest.fixture(params=["folkmoot", pytest.param("etcd", marks=pytest.mark.nightly)])
 def stage(request, pool):
     with Stage(request.param, loud=False) as stage:
         yield stage

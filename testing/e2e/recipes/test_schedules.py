@@ -66,7 +66,7 @@ def ticks_of_spring(cases):
     return [line.split() for line in subprocess.check_output(command, input=lines, text=True).splitlines()]
 
 
-@pytest.mark.parametrize("count", [100, pytest.param(5000, marks=pytest.mark.soak)])
+@pytest.mark.parametrize("count", [100, pytest.param(5000, marks=pytest.mark.nightly)])
 @pytest.mark.parametrize(("fields", "reference"), [(5, ticks_of_debian), (6, ticks_of_spring)])
 def test_j_9_a_schedule_fires_as_its_reference_or_is_refused(fields, reference, count):
     dice = random.Random(int(os.environ.get("START", "1")))

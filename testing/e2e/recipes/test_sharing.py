@@ -155,7 +155,7 @@ def share(languages, faults, dice, mode="sound"):
         return steps_of(sharers.started), sharers.events()
 
 
-@pytest.mark.parametrize("count", [0, pytest.param(FAULTS, marks=pytest.mark.soak)], ids=["dose", "whole"])
+@pytest.mark.parametrize("count", [0, pytest.param(FAULTS, marks=pytest.mark.nightly)], ids=["dose", "whole"])
 def test_e_7_j_1_g_1_go_python_and_node_never_overlap(count):
     dice = random.Random(int(os.environ.get("START", "1")))
     # No fault revokes a lease, because only the fence stops a holder that has not received that yet (S-9).
@@ -173,7 +173,7 @@ def test_e_7_j_1_g_1_go_python_and_node_never_overlap(count):
     assert count < 100 or len(turns) == 3 * len(COMMANDS), "a language has never held one of the recipes"
 
 
-@pytest.mark.soak
+@pytest.mark.nightly
 @pytest.mark.parametrize("bug", ["deaf", "unfenced"])
 def test_work_that_ignores_its_loss_is_detected(bug):
     steps, events = share(["go", "go"], ["replace"] * 2, random.Random(1), bug)
@@ -205,7 +205,7 @@ def test_c_14_go_works_again_after_short_outages():
         assert not stray_writes(sharers.events())
 
 
-@pytest.mark.soak
+@pytest.mark.nightly
 @pytest.mark.parametrize("outage", ["stop", "partition"])
 def test_c_14_go_works_again_after_a_long_outage(outage):
     sets = 10

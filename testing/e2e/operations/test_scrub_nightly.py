@@ -9,7 +9,7 @@ import pytest
 from harness import FOLKMOOT, start_all, until
 from test_inspect import firing, run_inspect
 
-pytestmark = pytest.mark.soak
+pytestmark = pytest.mark.nightly
 
 BENCH = Path(FOLKMOOT).with_name("folkmoot-bench")
 LOSE_ROWS = Path(FOLKMOOT).parent / "examples/lose_rows"

@@ -27,7 +27,7 @@ WAIT_SECONDS = 300
 # Allows for a request that times out at a pod that has just ended, and for an election.
 WRITE_GAP_SECONDS_MAX = 8
 IS_SKIPPED = os.geteuid() != 0 and not os.environ.get("CI")
-pytestmark = [pytest.mark.soak, pytest.mark.skipif(IS_SKIPPED, reason="containers need root")]
+pytestmark = [pytest.mark.nightly, pytest.mark.skipif(IS_SKIPPED, reason="containers need root")]
 
 
 @pytest.fixture(scope="module", autouse=True)

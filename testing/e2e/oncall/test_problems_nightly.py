@@ -10,7 +10,7 @@ import pytest
 from harness import b64, start_all, until
 from incidents import FOREVER, Store, stop
 
-pytestmark = pytest.mark.soak
+pytestmark = pytest.mark.nightly
 
 DEPLOYMENTS = 10
 REPLICAS = 3

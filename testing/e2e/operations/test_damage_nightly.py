@@ -5,9 +5,9 @@ import random
 import pytest
 from harness import ErrorResponse, b64, form_cluster, start_all, until
 from test_backups import OFTEN, files, restored, saved
-from test_scrub_soak import LOSE_ROWS, SCRUB_OFF, SCRUB_ON, VICTIM
+from test_scrub_nightly import LOSE_ROWS, SCRUB_OFF, SCRUB_ON, VICTIM
 
-pytestmark = pytest.mark.soak
+pytestmark = pytest.mark.nightly
 
 ROOT_LOGIN = "--user=root:secret"
 SHORT_LOG = "--snapshot-catchup-entries=1"

@@ -9,7 +9,7 @@ import pytest
 from harness import HOST, start_all
 from test_inspect import issue, lead
 
-pytestmark = pytest.mark.soak
+pytestmark = pytest.mark.nightly
 IN_A_POD = """mount -t tmpfs none /var/run
     account=/var/run/secrets/kubernetes.io/serviceaccount
     mkdir -p $account && cp ca.crt $account && echo test | tee $account/token >$account/namespace

@@ -10,9 +10,9 @@ from urllib.parse import quote
 import pytest
 from harness import HOST, ROOT, b64, until
 from test_backups import FAILURES, OFTEN, histories, metric, restored, saved, state
-from test_backups_soak import fill, start_s3
+from test_backups_nightly import fill, start_s3
 
-pytestmark = pytest.mark.soak
+pytestmark = pytest.mark.nightly
 URL = "s3://locked/cluster"
 RETENTION = """<ObjectLockConfiguration><ObjectLockEnabled>Enabled</ObjectLockEnabled>
 <Rule><DefaultRetention><Mode>COMPLIANCE</Mode><Days>1</Days></DefaultRetention></Rule></ObjectLockConfiguration>"""

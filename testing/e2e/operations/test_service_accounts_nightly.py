@@ -1,7 +1,7 @@
 """Logs in with the tokens of a real Kubernetes API server. `pytest -s` prints the figures.
 
 The issuers, the users and the agent's credentials are those that the chart renders. The tests replace the files of
-tokens as a kubelet would; test_deploy_soak.py has a real one.
+tokens as a kubelet would; test_deploy_nightly.py has a real one.
 """
 
 import base64
@@ -24,7 +24,7 @@ KEY_ROTATIONS = (5, 10, 15)
 TOKEN_SECONDS = 600
 WRITES_PER_STEP = 30
 SUBJECT = "system:serviceaccount:default:"
-pytestmark = pytest.mark.soak
+pytestmark = pytest.mark.nightly
 
 
 def decoded(token):

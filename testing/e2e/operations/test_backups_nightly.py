@@ -15,7 +15,7 @@ import pytest
 from harness import FOLKMOOT, HOST, b64, until
 from test_backups import FAILURES, OFTEN, founded, hash_of, histories, key_file, metric, restored, saved, state
 
-pytestmark = pytest.mark.soak
+pytestmark = pytest.mark.nightly
 URL = "s3://bucket/a folder/cluster"
 CURRENT = 'folkmoot_backup_last_success_timestamp_seconds{kind="changes"}'
 
