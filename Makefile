@@ -73,9 +73,8 @@ test: setup-test ### run the gate: a short dose of most tests
 soak: setup-test tools ### run the oldest parts of the soak for an hour (ARGS names parts; see testing/soak.md)
 	scripts/soak --logs $(TARGET)/soak $(ARGS)
 
-verify: lint ffi-dev generators docs-check workflows-lint ### check lints, generated code, links and dependencies; changes no files
+verify: lint generators docs-check workflows-lint ### check lints, generated code, links and dependencies; changes no files
 	$(PROTO_GEN) --check
-	$(call swift_bindings,--check)
 	scripts/version
 	scripts/clauses
 	scripts/layers
@@ -87,8 +86,6 @@ verify: lint ffi-dev generators docs-check workflows-lint ### check lints, gener
 fix: console/node_modules/.ready generators python-sync setup-go ### format, apply lint fixes and generate code
 	scripts/version --write
 	$(PROTO_GEN)
-	$(MAKE) ffi-dev
-	$(call swift_bindings)
 	$(CARGO) clippy --release $(ALL) --all-targets --fix --allow-dirty --allow-staged
 	$(CARGO) fmt --all
 	gofmt -w sdk-go examples
@@ -136,5 +133,5 @@ BINDGEN := $(TARGET)/debug/folkmoot-bindgen
 
 # A file comes after the files whose variables it uses in prerequisites.
 include sdk-rust/sdk.mk sdk-python/sdk.mk sdk-node/sdk.mk crates/ffi/ffi.mk sdk-jvm/sdk.mk sdk-ruby/sdk.mk
-include sdk-go/sdk.mk sdk-swift/sdk.mk console/console.mk examples/examples.mk scripts/packages.mk testkit/testkit.mk
+include sdk-go/sdk.mk console/console.mk examples/examples.mk scripts/packages.mk testkit/testkit.mk
 include testing/testing.mk docs/docs.mk

@@ -27,7 +27,6 @@ nav:
           - Java and Kotlin: ../sdk-jvm/README.md
           - Spring Boot: spring.md
           - Ruby: ../sdk-ruby/README.md
-          - Swift: ../sdk-swift/README.md
           - .NET: dotnet.md
           - Observe an application: observability.md
       - Evaluate it:

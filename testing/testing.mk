@@ -77,7 +77,7 @@ REPORTS := $(TARGET)/conformance
 play = $(foreach store,$(STORES),$(WITH_LIBRARY) $(CONFORMANCE) $(foreach one,$1,--adapter '$(one)=$(ACTOR_$(one))') $2 \
 	--testd $(TARGET)/release/folkmoot-testd --jobs $(SCENARIO_JOBS) --store '$(store)' \
 	--report $(REPORTS)/$(firstword $1)-$(firstword $(subst =, ,$(store))).json $(ARGS) &&) true
-COMPARE_SDKS = $(WITH_LIBRARY) $(PARITY) --java-arguments $(JVM)/arguments check --unplayed swift --report $(REPORTS)/*.json
+COMPARE_SDKS = $(WITH_LIBRARY) $(PARITY) --java-arguments $(JVM)/arguments check --report $(REPORTS)/*.json
 
 actors: setup-test tools python-dev node-dev jvm-dev
 	rm -rf $(REPORTS) && mkdir -p $(REPORTS)

@@ -1,5 +1,4 @@
-# Rules for the native library of the SDKs for Java, Kotlin, Ruby and Swift. The Makefile at the root includes this
-# file.
+# Rules for the native library of the SDKs for Java, Kotlin and Ruby. The Makefile at the root includes this file.
 
 .PHONY: ffi-dev bindings
 
@@ -18,7 +17,6 @@ BUILD_LIBRARY_release = $(MAKE) ffi-dev
 BUILD_LIBRARY_debug = CARGO_PROFILE_DEV_DEBUG=false $(CARGO) build --locked -p folkmoot-ffi
 BINDINGS_LIBRARY = $(TARGET)/$(BINDINGS_FROM)/$(notdir $(LIBRARY))
 
-# Those for Swift are committed, because its package manager builds from the repository.
 bindings: $(if $(CLIENTS_READY),,generators) ## generate the bindings for Kotlin and Ruby
 ifndef CLIENTS_READY
 	$(BUILD_LIBRARY_$(BINDINGS_FROM))
@@ -29,7 +27,3 @@ endif
 # With a recipe, make reads the time of this folder again after `bindings`.
 $(BINDINGS)/kotlin: bindings
 	@:
-
-# $(call swift_bindings,FLAGS)
-swift_bindings = scripts/bindings $1 $(BINDGEN) $(LIBRARY) swift sdk-swift/Sources/FolkmootBindings/generated && \
-	scripts/bindings $1 $(BINDGEN) $(LIBRARY) c sdk-swift/Sources/CFolkmoot/generated

@@ -1,4 +1,4 @@
-//! The native library of the SDKs for Kotlin, Java, Ruby and Swift: `folkmoot-bridge`, exported through UniFFI.
+//! The native library of the SDKs for Kotlin, Java and Ruby: `folkmoot-bridge`, exported through UniFFI.
 //!
 //! A method that waits takes a call id as its first argument, and returns at once. The SDK chooses the id, and later
 //! receives one `Completion` with that id from `next_completions`. `cancel_call` cancels the call. Health checks,

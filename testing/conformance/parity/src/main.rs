@@ -35,16 +35,13 @@ struct Flags {
 
 #[derive(Subcommand)]
 enum Verb {
-    /// Print the public names of an SDK: rust, python, python-sync, node, kotlin, java, ruby or swift.
+    /// Print the public names of an SDK: rust, python, python-sync, node, kotlin, java or ruby.
     Surface { language: String },
     /// Compare the public APIs and the reports, and fail on any difference.
     Check {
         /// Languages without an SDK; fails if one has an SDK.
         #[arg(long, value_delimiter = ',')]
         absent: Vec<String>,
-        /// Languages that do not play the scenarios yet; fails if one has a report.
-        #[arg(long, value_delimiter = ',')]
-        unplayed: Vec<String>,
         /// Reports of conformance runs.
         #[arg(long, num_args = 1..)]
         report: Vec<PathBuf>,
@@ -88,12 +85,6 @@ fn surfaces(flags: &Flags, language: Language) -> Result<Vec<(&'static str, Surf
             let script = root.join("sdk-ruby/conformance/surface.rb");
             vec![("ruby", Surface::printed_by(Command::new("ruby").arg(script))?)]
         }
-        Language::Swift if root.join("sdk-swift").exists() => {
-            vec![(
-                "swift",
-                Surface::printed_by(Command::new("python3").arg(root.join("sdk-swift/surface.py")))?,
-            )]
-        }
         _ => Vec::new(),
     })
 }
@@ -106,7 +97,6 @@ fn print_line(text: &str) {
 fn check(
     flags: &Flags,
     absent: &[String],
-    unplayed: &[String],
     reports: &[PathBuf],
     sampled: bool,
 ) -> Result<Vec<String>, String> {
@@ -140,9 +130,8 @@ fn check(
         wrong.push(format!("unknown language: --absent {name}"));
     }
     let reports = reports.iter().map(|path| Report::load(path)).collect::<Result<Vec<_>, _>>()?;
-    let mut must_report = there;
-    must_report.retain(|name, _| !sampled || unplayed.iter().any(|one| one == name));
-    wrong.extend(report::compare(&reports, &must_report, unplayed));
+    let must_report = if sampled { BTreeMap::new() } else { there };
+    wrong.extend(report::compare(&reports, &must_report));
     let scenarios = page::load_scenarios(&root.join(SCENARIOS))?;
     wrong.extend(report::complete(&reports, &scenarios));
     Ok(wrong)
@@ -175,9 +164,7 @@ fn main() -> ExitCode {
                 Vec::new()
             })
         }
-        Verb::Check { absent, unplayed, report, sampled } => {
-            check(&flags, absent, unplayed, report, *sampled)
-        }
+        Verb::Check { absent, report, sampled } => check(&flags, absent, report, *sampled),
         Verb::Tables => print_tables(&flags).map(|()| Vec::new()),
     };
     let wrong = outcome.unwrap_or_else(|error| vec![error]);

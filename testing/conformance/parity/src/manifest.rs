@@ -16,12 +16,10 @@ pub enum Language {
     Kotlin,
     Java,
     Ruby,
-    Swift,
 }
 
 impl Language {
-    pub const ALL: [Self; 7] =
-        [Self::Rust, Self::Python, Self::Node, Self::Kotlin, Self::Java, Self::Ruby, Self::Swift];
+    pub const ALL: [Self; 6] = [Self::Rust, Self::Python, Self::Node, Self::Kotlin, Self::Java, Self::Ruby];
 
     pub fn name(self) -> &'static str {
         match self {
@@ -31,7 +29,6 @@ impl Language {
             Self::Kotlin => "kotlin",
             Self::Java => "java",
             Self::Ruby => "ruby",
-            Self::Swift => "swift",
         }
     }
 
@@ -39,14 +36,14 @@ impl Language {
     fn keys(self) -> Vec<&'static str> {
         match self {
             Self::Kotlin | Self::Java => vec![self.name(), "jvm", "ffi"],
-            Self::Ruby | Self::Swift => vec![self.name(), "ffi"],
+            Self::Ruby => vec![self.name(), "ffi"],
             _ => vec![self.name()],
         }
     }
 
     /// Converts a name such as `max_create_revision` to the language's spelling.
     fn spell(self, name: &str) -> String {
-        if !matches!(self, Self::Node | Self::Kotlin | Self::Java | Self::Swift) {
+        if !matches!(self, Self::Node | Self::Kotlin | Self::Java) {
             return name.to_owned();
         }
         let mut words = name.split('_');
@@ -276,9 +273,6 @@ impl Manifest {
                 (_, Language::Kotlin | Language::Java) => {
                     format!("FolkmootException.{}", upper_camel(&error.code))
                 }
-                (_, Language::Swift) => {
-                    format!("FolkmootError.{}", language.spell(&error.code.to_lowercase()))
-                }
                 (_, Language::Node) => format!("{}Error", upper_camel(&error.code)),
             };
             let inside = surface.names.keys().filter(|one| one.starts_with(&format!("{name}.")));
@@ -300,7 +294,6 @@ impl Manifest {
             for value in &one.values {
                 let value = match language {
                     Language::Rust => upper_camel(value),
-                    Language::Swift => language.spell(value),
                     // On the JVM, an enum variant with fields is a record that implements a sealed interface.
                     Language::Kotlin | Language::Java
                         if surface.has(&format!("{name}.{}", upper_camel(value))) =>

@@ -43,16 +43,8 @@ impl Report {
 
 /// Returns all problems of the reports: failures, skips without a reason, languages that passed different scenarios
 /// on the same store, and languages without a report.
-pub fn compare(reports: &[Report], there: &BTreeMap<&str, bool>, unplayed: &[String]) -> Vec<String> {
+pub fn compare(reports: &[Report], there: &BTreeMap<&str, bool>) -> Vec<String> {
     let mut wrong = Vec::new();
-    for language in unplayed {
-        if there.get(language.as_str()) != Some(&true) {
-            wrong.push(format!("no SDK found: remove --unplayed {language}"));
-        }
-        if reports.iter().any(|report| report.languages.contains(language)) {
-            wrong.push(format!("{language}: report found; remove --unplayed {language}"));
-        }
-    }
     for report in reports {
         let place = format!("{} on {}", report.actors(), report.store);
         for line in report.scenarios.iter().chain(&report.must_fail) {
@@ -81,7 +73,7 @@ pub fn compare(reports: &[Report], there: &BTreeMap<&str, bool>, unplayed: &[Str
         }
         for (language, _) in there.iter().filter(|(_, is_there)| **is_there) {
             let has = reports.iter().any(|report| report.store == *store && report.languages == [*language]);
-            if !has && !unplayed.iter().any(|one| one == language) {
+            if !has {
                 wrong.push(format!("{store}: no report of {language}"));
             }
         }
@@ -135,31 +127,19 @@ mod tests {
     fn all_languages_must_pass_the_same_scenarios() {
         let rust = report("rust", &[("a/b", "passed", None), ("a/c", "skipped", Some("no users"))]);
         let python = report("python", &[("a/b", "passed", None), ("a/c", "skipped", Some("no users"))]);
-        assert_eq!(compare(&[rust.clone(), python], &there(&["rust", "python"]), &[]), Vec::<String>::new());
+        assert_eq!(compare(&[rust.clone(), python], &there(&["rust", "python"])), Vec::<String>::new());
         let python =
             report("python", &[("a/b", "skipped", Some("not yet")), ("a/c", "skipped", Some("no users"))]);
-        let wrong = compare(&[rust.clone(), python], &there(&["rust", "python"]), &[]);
+        let wrong = compare(&[rust.clone(), python], &there(&["rust", "python"]));
         assert_eq!(wrong, ["embedded: passed with only one of rust and python: a/b"]);
-        let wrong = compare(&[rust], &there(&["rust", "node"]), &[]);
+        let wrong = compare(&[rust], &there(&["rust", "node"]));
         assert_eq!(wrong, ["embedded: no report of node"]);
-    }
-
-    #[test]
-    fn a_language_without_a_report_must_be_listed_as_unplayed() {
-        let rust = report("rust", &[("a/b", "passed", None)]);
-        let unplayed = ["node".to_owned()];
-        let both = there(&["rust", "node"]);
-        assert_eq!(compare(std::slice::from_ref(&rust), &both, &unplayed), Vec::<String>::new());
-        let node = report("node", &[("a/b", "passed", None)]);
-        let wrong = compare(&[rust.clone(), node], &both, &unplayed);
-        assert_eq!(wrong, ["node: report found; remove --unplayed node"]);
-        assert_eq!(compare(&[rust], &there(&["rust"]), &unplayed).len(), 1);
     }
 
     #[test]
     fn failures_and_skips_without_a_reason_are_reported() {
         let rust = report("rust", &[("a/b", "skipped", Some(" ")), ("a/c", "failed", Some("step 1"))]);
-        let wrong = compare(&[rust], &there(&["rust"]), &[]);
+        let wrong = compare(&[rust], &there(&["rust"]));
         assert_eq!(
             wrong,
             ["rust on embedded: skipped without a reason: a/b", "rust on embedded: failed: a/c step 1"]
@@ -168,10 +148,10 @@ mod tests {
 
     #[test]
     fn a_missing_or_empty_report_is_an_error() {
-        assert_eq!(compare(&[], &there(&["rust"]), &[]).len(), 1);
+        assert_eq!(compare(&[], &there(&["rust"])).len(), 1);
         let mut mute = report("rust", &[]);
         mute.must_fail.clear();
-        assert_eq!(compare(&[mute], &there(&["rust"]), &[]).len(), 1);
+        assert_eq!(compare(&[mute], &there(&["rust"])).len(), 1);
     }
 
     #[test]
