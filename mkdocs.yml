@@ -140,12 +140,12 @@ nav:
       - Verifier of certificates: ../crates/trust/README.md
       - Testing:
           - Test tools: ../testing/README.md
-          - The soak: ../testing/soak.md
+          - Nightly tests: ../testing/soak.md
           - Robustness checks of etcd: ../testing/faults/robustness/README.md
           - Power cuts: ../testing/faults/power_cuts/README.md
           - Conformance of the SDKs: ../testing/conformance/README.md
           - Test vectors for Go: ../sdk-go/testdata/README.md
-          - Stories of releases: ../testing/e2e/rollouts/README.md
+          - Rollout scenarios: ../testing/e2e/rollouts/README.md
           - Third-party software: ../testing/compat/README.md
           - Mutants: mutants.md
           - Soak test: soak-test.md

@@ -1,4 +1,4 @@
-/** The stories of a person on call: what is wrong, since when, and why. */
+/** The questions of a person on call: what is wrong, since when, and why. */
 
 import type { Page } from '@playwright/test'
 import { expect, FOLKMOOT, type Stage, test } from './stage'

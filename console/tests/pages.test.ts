@@ -1,4 +1,4 @@
-/** The main story of each page. Those that need no member of Folkmoot also run with `folkmoot console` on etcd. */
+/** The main scenario of each page. Those that need no member of Folkmoot also run with `folkmoot console` on etcd. */
 
 import axe from 'axe-core'
 import { DEMO_PAGES, expect, FOLKMOOT, test } from './stage'

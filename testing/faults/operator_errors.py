@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Makes an operator's slips in a data directory, one at a time, and starts the member after each.
+"""Simulates operator errors in a data directory, one at a time, and starts the member after each.
 
 For each engine, history and kind of stop, each entry is removed, emptied, renamed, copied, added or rolled back. The
 member must serve every acknowledged write and keep the operator's copies, or refuse with every file unchanged.
@@ -157,8 +157,8 @@ def mirror(source, target):
         copy(source / path, target / path) if state else (target / path).mkdir(parents=True, exist_ok=True)
 
 
-def slips(root, current, older):
-    """Yields each slip as a function, its arguments, and whether the last of them must survive the start."""
+def mistakes(root, current, older):
+    """Yields each mistake as a function, its arguments, and whether the last of them must survive the start."""
     for entry, state in listing(current).items():
         path = root / entry
         yield remove, [path], False
@@ -195,11 +195,11 @@ def run_case(member, how, is_chosen):
     member.keep_copy(how)
     *older, current = member.copies
     assert outcome(member, None) == "served", member.latest_log()
-    for slip, paths, must_survive in slips(member.data_dir, current, older):
-        text = " ".join([slip.__name__, *(str(path.relative_to(member.home)) for path in paths)])
+    for mistake, paths, must_survive in mistakes(member.data_dir, current, older):
+        text = " ".join([mistake.__name__, *(str(path.relative_to(member.home)) for path in paths)])
         if is_chosen(text):
             mirror(current, member.data_dir)
-            slip(*paths)
+            mistake(*paths)
             yield text, outcome(member, must_survive and paths[-1])
 
 
@@ -208,7 +208,7 @@ def main():
     parser.add_argument("binary")
     parser.add_argument("--engines", nargs="+", default=["rocksdb", "btree", "memory"])
     parser.add_argument("--histories", nargs="+", default=list(HISTORIES), choices=HISTORIES)
-    parser.add_argument("--one-in", type=int, default=1, metavar="N", help="try a fixed sample of the slips")
+    parser.add_argument("--one-in", type=int, default=1, metavar="N", help="try a fixed sample of the cases")
     options = parser.parse_args()
     exit_on_signals()
     counts = collections.Counter()
@@ -217,19 +217,19 @@ def main():
             for how in signal.SIGTERM, signal.SIGKILL:
                 case = f"{engine} {history} {how.name}"
 
-                def is_chosen(slip, case=case):
+                def is_chosen(mistake, case=case):
                     # The numbers in the names of RocksDB's files differ from run to run.
-                    kind = "".join(letter for letter in slip if not letter.isdigit())
+                    kind = "".join(letter for letter in mistake if not letter.isdigit())
                     return random.Random(case + kind).randrange(options.one_in) == 0
 
                 with Site(folkmoot=options.binary) as site:
                     member = RecordedMember(site, "member", engine)
                     HISTORIES[history](member)
-                    for slip, result in run_case(member, how, is_chosen):
+                    for mistake, result in run_case(member, how, is_chosen):
                         counts[result] += 1
                         if result.isupper():
-                            print(f"{result}: {case}: {slip}\n  {member.latest_log()[-300:]}", flush=True)
-    print(f"{counts.total()} slips:", ", ".join(f"{count} {result}" for result, count in counts.items()))
+                            print(f"{result}: {case}: {mistake}\n  {member.latest_log()[-300:]}", flush=True)
+    print(f"{counts.total()} cases:", ", ".join(f"{count} {result}" for result, count in counts.items()))
     sys.exit(any(result.isupper() for result in counts))
 
 

@@ -50,5 +50,5 @@ def draw(run: Run, path: Path) -> None:
     figure.legend(lines.values(), lines.keys(), loc="lower right", borderaxespad=6, ncols=2, frameon=False)
 
     # Texts stay texts, and the same samples give the same file.
-    with matplotlib.rc_context({"svg.fonttype": "none", "svg.hashsalt": "ageing"}):
+    with matplotlib.rc_context({"svg.fonttype": "none", "svg.hashsalt": "soak"}):
         figure.savefig(path, metadata={"Date": None})

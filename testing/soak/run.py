@@ -128,7 +128,7 @@ def main() -> int:
 
     run = Run(samples)
     print_summary(run)
-    chart.draw(run, options.out / "ageing.svg")
+    chart.draw(run, options.out / "soak-test.svg")
     failures = failures_of_control(run) if options.control else failures_of_run(run, options.shared_machine)
     print(*failures, f"{'FAILED' if failures else 'passed'}; samples, chart and logs are in {options.out}", sep="\n")
     return 1 if failures else 0

@@ -82,7 +82,7 @@ LEASE_ID = re.compile(r"/(?!0)[0-9a-f]{8,16}$")
 
 
 def manifest(root):
-    """Yields the errors, types, operations and arguments of the SDKs. The gate compares the SDKs with this file."""
+    """Yields the errors, types, operations and arguments of the SDKs. CI compares the SDKs with this file."""
     api = tomllib.loads((root / "testing/conformance/api.toml").read_text())
     for error in api["error"]:
         yield from _item(f"error {error['code']}", error)
@@ -116,7 +116,7 @@ def _as_list(value):
 
 
 def settings(root):
-    """Yields the settings of the server. The gate compares their page with the table in the code."""
+    """Yields the settings of the server. CI compares their page with the table in the code."""
     for row in _matches(root / "docs/server-settings.md", r"^\| `(--.*)"):
         usage, variable, key, default, *_ = row.replace("`", "").split(" | ")
         flag = usage.split()[0]

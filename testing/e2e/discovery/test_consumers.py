@@ -1,7 +1,7 @@
 """Unchanged programs, with the configurations from their guides in docs/gateways.
 
-The gate waits until a consumer has noticed a drain. With NIGHTLY=1, the drain lasts only as long as the guide says, the
-outages of the agent and the store are long, and the split of the weights is measured.
+A short run waits until a consumer has noticed a drain. With NIGHTLY=1, the drain lasts only as long as the guide says,
+the outages of the agent and the store are long, and the split of the weights is measured.
 """
 
 import http.client
@@ -20,7 +20,7 @@ OUTAGE = 60 if IS_NIGHTLY else 0
 AGENT_OUTAGE = 45 if IS_NIGHTLY else 2
 """Seconds. The short outage outlasts the TTL of an answer, and the long one the common timeout of 30 s."""
 FABIO = os.environ.get("FABIO")
-"""The path of Fabio, which neither Debian nor conda-forge has. Its story runs only with this variable."""
+"""The path of Fabio, which neither Debian nor conda-forge has. Its test runs only with this variable."""
 
 
 def nightly(*values):

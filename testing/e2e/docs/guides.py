@@ -164,7 +164,7 @@ def leaders(guide):
     third.succeeds()
 
 
-STORIES = {
+SCENARIOS = {
     "concepts.md": concepts,
     "languages.md": languages,
     "discovery.md": discovery,
@@ -174,8 +174,8 @@ STORIES = {
 
 
 def follow(page, member, runtimes):
-    """Plays the story of a page. `runtimes` has a `Runtime` for each file suffix."""
+    """Plays the scenario of a page. `runtimes` has a `Runtime` for each file suffix."""
     guide = Guide(page, member, runtimes)
-    STORIES[page](guide)
+    SCENARIOS[page](guide)
     if guide.unused:
-        raise Failure(f"the story omits programs of the guide: names={list(guide.unused)}")
+        raise Failure(f"the scenario omits programs of the guide: names={list(guide.unused)}")

@@ -1,4 +1,4 @@
-"""The figures of docs/scrub.md, on members with 1 GB. The gate has each kind of loss in the tests of the server."""
+"""The figures of docs/scrub.md, on members with 1 GB. The server's own tests cover each kind of loss."""
 
 import json
 import statistics

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Makes an operator's slips with a whole cluster, and then follows the advice that the members print.
+"""Simulates operator errors on a whole cluster, and then follows the advice that the members print.
 
 A seed chooses the origin of three members, the volumes that are empty or from another origin, the order of the starts,
 and the flags. No member may serve less than the acknowledged data, and no copy of that data may be destroyed. Empty
@@ -74,7 +74,7 @@ class Origin:
 
 
 @dataclass(frozen=True)
-class Slip:
+class Mistake:
     """The state of the three volumes, and the way in which their members are started."""
 
     origin: Origin
@@ -96,7 +96,7 @@ class Slip:
 
 
 def generate(seed):
-    """Returns the slip of a seed."""
+    """Returns the operator error that a seed selects."""
     choice = random.Random(seed)
 
     def one_in(count):
@@ -119,7 +119,7 @@ def generate(seed):
         "--auto-repair": one_in(2),
         "--restore-if-empty": one_in(4) and has_backups,
     }
-    return Slip(
+    return Mistake(
         origin,
         tuple(volumes),
         order=tuple(choice.sample(range(3), 3)),
@@ -301,32 +301,32 @@ class Machines:
 
 
 class Trial:
-    """One slip on a set of machines."""
+    """One mistake on a set of machines."""
 
-    def __init__(self, machines, slip):
+    def __init__(self, machines, mistake):
         self.machines = machines
         self.members = machines.members
-        self.slip = slip
-        for origin in filter(None, [slip.origin, *slip.volumes]):
+        self.mistake = mistake
+        for origin in filter(None, [mistake.origin, *mistake.volumes]):
             machines.prepare(origin)
         machines.clear()
 
         self.holders = {}
         """The members that begin with data, and its values."""
-        for member, origin, state in zip(self.members, slip.volumes, slip.states):
-            member.flags = [*FLAGS, *slip.flags, f"--initial-cluster-state={state}"]
-            if slip.has_backups:
+        for member, origin, state in zip(self.members, mistake.volumes, mistake.states):
+            member.flags = [*FLAGS, *mistake.flags, f"--initial-cluster-state={state}"]
+            if mistake.has_backups:
                 member.flags.append(machines.backup_flag)
             if origin and machines.copy(origin, member.data_dir):
                 self.holders[member] = machines.acknowledged[origin]
-        if slip.first_lists_only_itself:
+        if mistake.first_lists_only_itself:
             self.members[0].flags.append(only(self.members[:1]))
 
         self.datasets = list(self.holders.values())
         """An empty member may serve any one of these."""
         self.copies = {member.data_dir: values for member, values in self.holders.items()}
-        if slip.has_backups:
-            machines.copy(slip.origin, machines.backups)
+        if mistake.has_backups:
+            machines.copy(mistake.origin, machines.backups)
         self.full_backups = list(machines.backups.glob("*/full-*"))
 
         self.may_found = False
@@ -352,27 +352,27 @@ class Trial:
         return "some refuse beside other data" if is_mixed else "some refuse"
 
     def start(self):
-        """Starts the members in the order of the slip."""
+        """Starts the members in the generated order."""
         unwarned = []
-        for at in self.slip.order:
+        for at in self.mistake.order:
             member = self.members[at]
-            witnesses = [one for one in self.holders if one.is_running() and self.slip.is_staggered]
+            witnesses = [one for one in self.holders if one.is_running() and self.mistake.is_staggered]
             member.launch()
-            if self.slip.is_staggered:
+            if self.mistake.is_staggered:
                 self.settle(member)
             if member not in self.holders and not any(witness.is_running() for witness in witnesses):
                 unwarned.append(at)
 
-        is_alone = self.slip.first_lists_only_itself and 0 in unwarned
+        is_alone = self.mistake.first_lists_only_itself and 0 in unwarned
         if not self.full_backups:
             # With `auto`, a member founds only after all others have reported that they are empty.
-            states = [self.slip.states[at] for at in unwarned if self.slip.states[at] != "auto"]
+            states = [self.mistake.states[at] for at in unwarned if self.mistake.states[at] != "auto"]
             # With `existing`, it joins a founder.
             is_majority = len(states) >= 2 and "new" in states
-            founds_alone = is_alone and self.slip.states[0] != "existing"
+            founds_alone = is_alone and self.mistake.states[0] != "existing"
             self.may_found = founds_alone or is_majority or not self.holders
         elif is_alone or not self.holders:
-            self.datasets.append(self.machines.backed_up[self.slip.origin])
+            self.datasets.append(self.machines.backed_up[self.mistake.origin])
 
     def settle(self, member):
         """Waits until a member has exited, waits for others, or runs on its directory."""
@@ -526,17 +526,17 @@ class Trial:
 
 
 def try_seed(machines, seed, logs):
-    """Runs one slip, prints a line about it, and returns its outcome."""
-    slip = generate(seed)
+    """Runs one mistake, prints a line about it, and returns its outcome."""
+    mistake = generate(seed)
     trial = None
     problem = ""
     try:
-        trial = Trial(machines, slip)
+        trial = Trial(machines, mistake)
         outcome = trial.run()
     except (Violation, Failure) as error:
         outcome = "VIOLATION" if isinstance(error, Violation) else "ERROR"
         problem = f"\n    {error}"
-    print(f"seed {seed}: {outcome}: {slip} advice={trial.steps if trial else []}{problem}", flush=True)
+    print(f"seed {seed}: {outcome}: {mistake} advice={trial.steps if trial else []}{problem}", flush=True)
 
     for member in machines.members:
         member.kill()
@@ -551,7 +551,7 @@ def main():
     parser.add_argument("folkmoot", help="binary under test")
     parser.add_argument("seeds", type=int, nargs="*", help="run only these seeds")
     parser.add_argument("--start", type=int, default=1, help="first seed (default: 1)")
-    parser.add_argument("--count", type=int, default=500, help="number of slips (default: 500)")
+    parser.add_argument("--count", type=int, default=500, help="number of cases (default: 500)")
     parser.add_argument("--jobs", type=int, default=8, help="clusters that run at once (default: 8)")
     parser.add_argument("--logs", type=Path, metavar="DIR", help="keep the logs of the members in this folder")
     options = parser.parse_args()
@@ -575,7 +575,7 @@ def main():
         stack.callback(pool.shutdown, cancel_futures=True)
         outcomes = collections.Counter(pool.map(work, seeds))
 
-    print(f"{len(seeds)} slips:", ", ".join(f"{count} {outcome}" for outcome, count in outcomes.most_common()))
+    print(f"{len(seeds)} cases:", ", ".join(f"{count} {outcome}" for outcome, count in outcomes.most_common()))
     return int("VIOLATION" in outcomes or "ERROR" in outcomes)
 
 

@@ -197,7 +197,7 @@ def test_j_1_j_4_each_tick_is_recorded_once_while_replicas_are_killed_and_paused
     rejects(check_ticks, [*events, work], "without the claim")
 
 
-@pytest.mark.parametrize("rounds", [0, pytest.param(4, marks=pytest.mark.nightly)], ids=["dose", "whole"])
+@pytest.mark.parametrize("rounds", [0, pytest.param(4, marks=pytest.mark.nightly)], ids=["short", "whole"])
 def test_g_1_g_2_a_partition_has_one_owner_while_members_come_and_go(stage, dice, rounds):
     faults = ["kill", "pause", "expire", "isolate", "revoke", "store"] * rounds or ["revoke"]
     dice.shuffle(faults)

@@ -1,6 +1,6 @@
 """The elections, jobs and groups of the Go SDK: beside Python and Node under faults, and through outages.
 
-In the soak, FAULTS and OUTAGE_SECONDS set the sizes. START is the seed.
+In nightly runs, FAULTS and OUTAGE_SECONDS set the sizes. START is the seed.
 """
 
 import itertools
@@ -155,7 +155,7 @@ def share(languages, faults, dice, mode="sound"):
         return steps_of(sharers.started), sharers.events()
 
 
-@pytest.mark.parametrize("count", [0, pytest.param(FAULTS, marks=pytest.mark.nightly)], ids=["dose", "whole"])
+@pytest.mark.parametrize("count", [0, pytest.param(FAULTS, marks=pytest.mark.nightly)], ids=["short", "whole"])
 def test_e_7_j_1_g_1_go_python_and_node_never_overlap(count):
     dice = random.Random(int(os.environ.get("START", "1")))
     # No fault revokes a lease, because only the fence stops a holder that has not received that yet (S-9).

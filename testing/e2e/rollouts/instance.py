@@ -23,7 +23,7 @@ _EXIT_SECONDS = 0.2
 
 @dataclass
 class Stage:
-    """The parts that all stories share."""
+    """The parts that all scenarios share."""
 
     member: Member
     pulse: Pulse

@@ -1,20 +1,20 @@
-"""The records of a story's programs, and the verdicts that follow from their order.
+"""The records of a scenario's programs, and the verdicts that follow from their order.
 
 All processes append lines of the form `LIFE EVENT DETAIL` to one file. A life is one run of a reader's process: `b2`
 is the second of the instance `b`.
 
-| writer  | event                           | meaning                                                   |
-|---------|---------------------------------|-----------------------------------------------------------|
-| program | `starting`, `failed`, `stopped` | The program does not serve                                |
-| program | `serving`, `current`            | It serves this value; `current` responds to a probe       |
-| program | `refused`                       | Its validator has rejected this value                     |
-| program | `routing`                       | It has loaded this number of backends                     |
-| story   | `launched`                      | The story starts this life, with or without a good cache  |
-| story   | `dismissed`                     | The story ends this life, so it no longer counts          |
-| story   | `hopeless`                      | The same, because no good value exists for this new life  |
-| story   | `lost`                          | The reader has given up, although a good value existed    |
-| story   | `succeeded`                     | The publisher has exited with 0                           |
-| both    | `stalled`                       | The machine was too slow to follow the plan               |
+| writer   | event                           | meaning                                                     |
+|----------|---------------------------------|-------------------------------------------------------------|
+| program  | `starting`, `failed`, `stopped` | The program does not serve                                  |
+| program  | `serving`, `current`            | It serves this value; `current` responds to a probe         |
+| program  | `refused`                       | Its validator has rejected this value                       |
+| program  | `routing`                       | It has loaded this number of backends                       |
+| scenario | `launched`                      | The scenario starts this life, with or without a good cache |
+| scenario | `dismissed`                     | The scenario ends this life, so it no longer counts         |
+| scenario | `hopeless`                      | The same, because no good value exists for this new life    |
+| scenario | `lost`                          | The reader has given up, although a good value existed      |
+| scenario | `succeeded`                     | The publisher has exited with 0                             |
+| both     | `stalled`                       | The machine was too slow to follow the plan                 |
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Generates the plan of a story from its seed.
+"""Generates the plan of a scenario from its seed.
 
 A namespace has the one item `value`, such as `r3-late-ac`: a serial number, a flaw, and the names of the instances
 that the flaw affects. A good value, such as `r4-good-`, names none.
@@ -39,7 +39,7 @@ class Reader:
 
 @dataclass
 class Incident:
-    """An event beside a release. `Story.disturb` defines the kinds."""
+    """An event beside a release. `Scenario.disturb` defines the kinds."""
 
     kind: str
     moment: str

@@ -1,4 +1,4 @@
-"""Measures whether the machine keeps up with the stories. All processes of a run share the result."""
+"""Measures whether the machine keeps up with the scenarios. All processes of a run share the result."""
 
 import multiprocessing
 import time
@@ -34,7 +34,7 @@ class Pulse:
         return time.monotonic() > self._due_at.value + STALL_SECONDS or self._stalled_at.value > moment
 
     def admit(self) -> None:
-        """Spreads the starts of stories, and slows them down while the machine is busy."""
+        """Spreads the starts of scenarios, and slows them down while the machine is busy."""
         with self._starts:
             deadline = time.monotonic() + _START_DELAY_MAX_SECONDS
             time.sleep(_START_INTERVAL_SECONDS)

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Plays generated stories of releases with real programs, and fails if one has a violation. See README.md."""
+"""Plays generated rollout scenarios with real programs, and fails if one has a violation. See README.md."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from instance import HERE, Stage
 from journal import Violation
 from plan import Plan, generate
 from pulse import Pulse
-from scenario import Story
+from scenario import Scenario
 
 from harness import ROOT, Site, b64, exit_on_signals
 
@@ -34,8 +34,8 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument("seeds", nargs="*", type=int, help="play only these seeds")
     parser.add_argument("--start", type=int, default=1, help="first seed")
     parser.add_argument("--scenarios", type=int, default=500, help="number of seeds")
-    parser.add_argument("--jobs", type=int, default=100, help="stories at a time")
-    parser.add_argument("--logs", type=Path, help="keep the journal and the logs of each failed story here")
+    parser.add_argument("--jobs", type=int, default=100, help="scenarios at a time")
+    parser.add_argument("--logs", type=Path, help="keep the journal and the logs of each failed scenario here")
     parser.add_argument("--node-sdk", type=Path, default=ROOT / "sdk-node", help="folder of the built SDK for Node")
     parser.add_argument("--list", action="store_true", help="print the plans, and play none")
     parser.add_argument("--control", action="store_true", help="disable turns and trials, and expect violations")
@@ -53,36 +53,36 @@ def play(plan: Plan) -> tuple[list[Violation], Counter[str]]:
     """Plays a plan. Repeats it if it fails after a recorded stall, which can move a crash out of its trial."""
     stage = _stage
     shared = stage.member.site
-    namespace = f"story-{plan.seed}"
+    namespace = f"scenario-{plan.seed}"
     for attempt in range(_ATTEMPTS):
         stage.pulse.admit()
         stage.member.call("kv/deleterange", key=b64(f"config/{namespace}/"), range_end=b64(f"config/{namespace}0"))
         folder = shared.folder / str(attempt) / namespace
         folder.mkdir(parents=True)
         with Site(folder, folkmoot=shared.folkmoot) as site:
-            story = Story(plan, stage, site)
-            story.play()
-        story.counts["repetitions after a stall"] = attempt
+            scenario = Scenario(plan, stage, site)
+            scenario.play()
+        scenario.counts["repetitions after a stall"] = attempt
 
-        if not story.journal.violations or stage.is_control:
+        if not scenario.journal.violations or stage.is_control:
             break
-        show_failure(story, stage.logs)
-        if story.journal.is_conclusive:
+        show_failure(scenario, stage.logs)
+        if scenario.journal.is_conclusive:
             break
-    return list(story.journal.violations), story.counts
+    return list(scenario.journal.violations), scenario.counts
 
 
-def show_failure(story: Story, logs: Path | None) -> None:
-    doubt = "" if story.journal.is_conclusive else " (after a stall)"
-    for violation, detail in story.journal.violations.items():
-        print(f"seed {story.plan.seed}{doubt}: {violation.value}: {detail}", flush=True)
+def show_failure(scenario: Scenario, logs: Path | None) -> None:
+    doubt = "" if scenario.journal.is_conclusive else " (after a stall)"
+    for violation, detail in scenario.journal.violations.items():
+        print(f"seed {scenario.plan.seed}{doubt}: {violation.value}: {detail}", flush=True)
     if logs:
-        kept = logs / str(story.plan.seed)
+        kept = logs / str(scenario.plan.seed)
         shutil.rmtree(kept, ignore_errors=True)
-        shutil.copytree(story.site.folder, kept, symlinks=True)
-        (kept / "plan").write_text(f"{story.plan}\n")
+        shutil.copytree(scenario.site.folder, kept, symlinks=True)
+        (kept / "plan").write_text(f"{scenario.plan}\n")
     else:
-        print(story.plan, story.journal.path.read_text(), sep="\n", flush=True)
+        print(scenario.plan, scenario.journal.path.read_text(), sep="\n", flush=True)
 
 
 def play_all(plans: list[Plan], stage: Stage, jobs: int) -> Counter[Violation]:
@@ -100,15 +100,15 @@ def play_all(plans: list[Plan], stage: Stage, jobs: int) -> Counter[Violation]:
 
     violations: Counter[Violation] = Counter()
     counts: Counter[str] = Counter()
-    for story_violations, story_counts in results.get():
-        violations.update(story_violations)
-        counts.update(story_counts)
+    for scenario_violations, scenario_counts in results.get():
+        violations.update(scenario_violations)
+        counts.update(scenario_counts)
 
-    print(f"{len(plans)} stories in {time.monotonic() - began:.0f} s")
+    print(f"{len(plans)} scenarios in {time.monotonic() - began:.0f} s")
     for name, count in sorted(counts.items()):
         print(f"{count:6} {name}")
     for violation in Violation:
-        print(f"{violations[violation]:6} stories in which {violation.value}")
+        print(f"{violations[violation]:6} scenarios in which {violation.value}")
     return violations
 
 
@@ -120,7 +120,7 @@ def main() -> int:
         print(*plans, sep="\n")
         return 0
     if sys.platform != "linux":
-        print("skipped: the stories need Linux")
+        print("skipped: the scenarios need Linux")
         return int("CI" in os.environ)
 
     exit_on_signals()

@@ -35,10 +35,10 @@ _RECYCLE_ROUNDS = 2
 
 
 class _Ended(Exception):
-    """The story has a violation after which its plan cannot continue."""
+    """The scenario has a violation after which its plan cannot continue."""
 
 
-class Story:
+class Scenario:
     def __init__(self, plan: Plan, stage: Stage, site: Site) -> None:
         self.plan = plan
         self.member = stage.member
@@ -100,8 +100,8 @@ class Story:
             words.append(f"--min-readers={len(selected)}")
             self.counts["waits with --min-readers"] += 1
 
-        # The shell records the success at once, also while the story is busy with an incident.
-        script = '"$@" && echo "story succeeded " >> journal'
+        # The shell records the success at once, also while the scenario is busy with an incident.
+        script = '"$@" && echo "scenario succeeded " >> journal'
         publisher = self.command("config", words[0], self.namespace, *words[1:], wrapper=("sh", "-c", script, "sh"))
         self.publisher = publisher
         if moment == "during":
@@ -257,7 +257,7 @@ class Story:
             life = lives[name]
             # The rival's release may arrive between the publisher's verdict and its exit.
             values = life.served[served_before:] if has_rival else [life.serving]
-            # The story notices the exit of a hopeless instance only at its next poll.
+            # The scenario notices the exit of a hopeless instance only at its next poll.
             has_ended = life.is_dismissed or (self.journal.lives[name].is_hopeless and not life.serving)
             if not has_ended and (value not in values or harms(value, name[0])):
                 self.journal.violate(Violation.FALSE_SUCCESS, f"life={name} serving={life.serving} value={value}")
@@ -276,7 +276,7 @@ class Story:
             self.journal.violate(Violation.FALSE_SUCCESS, f"life={instance.life_name} has not applied value={value}")
 
     def judge_exits(self) -> None:
-        """Judges each reader that has given up. Some kinds keep trying instead, so the story ends a hopeless one."""
+        """Judges each reader that has given up. Some kinds keep trying instead, so the scenario ends a hopeless one."""
         for instance in self.live():
             has_exited = instance.process.poll() is not None
             if has_exited:
@@ -356,7 +356,7 @@ class Story:
         start = time.monotonic()
         time.sleep(seconds)
         if time.monotonic() > start + seconds + STALL_SECONDS or self.pulse.has_stalled_since(start):
-            self.journal.record("story", "stalled")
+            self.journal.record("scenario", "stalled")
         self.journal.read()
         self.judge_exits()
 
@@ -378,4 +378,4 @@ class Story:
         return process.returncode == 0
 
     def note(self, text: str) -> None:
-        self.journal.record("story", f"{time.monotonic() - self.began:.1f}s", text)
+        self.journal.record("scenario", f"{time.monotonic() - self.began:.1f}s", text)

@@ -14,7 +14,7 @@ macro_rules! calls {
 
         /// The response to an [`AdminRequest`].
         #[derive(Clone, Debug, PartialEq)]
-        #[allow(clippy::large_enum_variant, reason = "the oracle holds only a few responses at a time")]
+        #[allow(clippy::large_enum_variant, reason = "this tool holds only a few responses at a time")]
         pub enum AdminReply {
             $(#[doc = concat!("Response of `", stringify!($name), "`.")] $name(pb::$response),)*
         }

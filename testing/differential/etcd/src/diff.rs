@@ -348,7 +348,7 @@ async fn lane(
                 report.flaky.push(finding)
             }
             if !lane.can_restart() {
-                // The states of the servers may differ, and the oracle cannot reset them.
+                // The states of the servers may differ, and this tool cannot reset them.
                 return Ok(());
             }
         }

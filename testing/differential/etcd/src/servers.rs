@@ -1,4 +1,4 @@
-//! The servers under test: either already running, or started by this tool (the oracle).
+//! The servers under test: either already running, or started by this tool.
 
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
@@ -14,9 +14,9 @@ const START_TIMEOUT: Duration = Duration::from_secs(30);
 /// One side of a comparison.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Target {
-    /// A running server, whose state the oracle cannot reset.
+    /// A running server, whose state this tool cannot reset.
     Url(String),
-    /// A server that the oracle starts and stops.
+    /// A server that this tool starts and stops.
     Program(Program),
 }
 

@@ -1,4 +1,4 @@
-//! Tests the oracle (the differential and crash test tool) against real etcd. Two etcd servers must compare equal.
+//! Tests the differential and crash test tool against real etcd. Two etcd servers must compare equal.
 //! Corrupted answers must be detected, and the failing script shrunk. The crash test must pass, and must fail when a
 //! revision is deliberately hidden from it.
 //!
@@ -10,18 +10,16 @@ fn etcd() -> String {
     std::env::var("ETCD").unwrap_or_else(|_| "etcd".into())
 }
 
-fn oracle(args: &[&str]) -> (Output, String) {
-    let output = Command::new(env!("CARGO_BIN_EXE_folkmoot-differential"))
-        .args(args)
-        .output()
-        .expect("the oracle runs");
+fn run_tool(args: &[&str]) -> (Output, String) {
+    let output =
+        Command::new(env!("CARGO_BIN_EXE_folkmoot-differential")).args(args).output().expect("the tool runs");
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
     (output, text)
 }
 
 fn diff(args: &[&str]) -> (Output, String) {
     let target = format!("etcd:{}", etcd());
-    oracle(&[&["diff", "--left", &target, "--right", &target], args].concat())
+    run_tool(&[&["diff", "--left", &target, "--right", &target], args].concat())
 }
 
 #[test]
@@ -41,7 +39,7 @@ fn newest_etcd() -> String {
 fn assert_two_etcds_do_not_differ(profile: &str) {
     let etcd = newest_etcd();
     let (output, text) =
-        oracle(&["diff", "--profile", profile, "--left", &etcd, "--right", &etcd, "--seeds", "60"]);
+        run_tool(&["diff", "--profile", profile, "--left", &etcd, "--right", &etcd, "--seeds", "60"]);
     assert!(output.status.success(), "{text}");
 }
 
@@ -58,7 +56,7 @@ fn two_etcds_do_not_differ_through_the_gateway() {
 #[test]
 fn a_lost_role_is_detected() {
     let etcd = newest_etcd();
-    let (output, text) = oracle(&[
+    let (output, text) = run_tool(&[
         "diff",
         "--profile",
         "auth",
@@ -113,7 +111,7 @@ fn every_mutation_of_a_response_is_detected_and_shrunk() {
 
 #[test]
 fn etcd_keeps_acknowledged_writes_across_crashes() {
-    let (output, text) = oracle(&["crash", "--etcd", &etcd(), "--rounds", "3"]);
+    let (output, text) = run_tool(&["crash", "--etcd", &etcd(), "--rounds", "3"]);
     assert!(output.status.success(), "{text}");
 }
 
@@ -122,7 +120,7 @@ fn a_lost_revision_is_noticed() {
     let root = tempfile::tempdir().expect("a temporary directory");
     let path = root.path().to_str().expect("a path in UTF-8");
     let (output, text) =
-        oracle(&["crash", "--etcd", &etcd(), "--rounds", "3", "--mutate", "--data-root", path]);
+        run_tool(&["crash", "--etcd", &etcd(), "--rounds", "3", "--mutate", "--data-root", path]);
     assert!(!output.status.success(), "{text}");
     assert!(text.contains("is missing"), "{text}");
 }
