@@ -28,6 +28,9 @@ sys.path.append(str(ROOT / "sdk-python/tests"))
 
 from testd import Store as Store  # noqa: E402
 
+ALL_LANGUAGES = os.environ.get("ALL_LANGUAGES") == "1"
+"""Whether the programs in Java and Ruby take part. They need more tools than the others."""
+
 PATIENCE = 60.0
 """Timeout of a wait, in seconds."""
 
@@ -41,7 +44,7 @@ def _target() -> Path:
 
 def rust(name: str) -> list[str]:
     """Return the command of a Rust program."""
-    folder = Path(os.environ.get("EXAMPLES_BIN") or _target() / "release")
+    folder = Path(os.environ.get("EXAMPLES_BIN") or _target() / "debug")
     return [str(folder / name)]
 
 

@@ -11,7 +11,7 @@ import sys
 import time
 from contextlib import closing, suppress
 
-from stage import HERE, PATIENCE, Program, Stage, go, java, node, python, ruby, rust
+from stage import ALL_LANGUAGES, HERE, PATIENCE, Program, Stage, go, java, node, python, ruby, rust
 
 _spec = importlib.util.spec_from_file_location("load", HERE / "gateway/load.py")
 assert _spec is not None
@@ -24,10 +24,10 @@ COMMANDS = {
     "rust": rust("example-backend"),
     "go": go("example-backend"),
     "fastify": node("gateway/backend.mjs"),
-    "puma": ruby("gateway/backend.rb"),
-    "spring": java("spring/backend.jar"),
 }
-BACKENDS = ("python-1", "rust-1", "go-1", "fastify-1", "puma-1", "spring-1")
+if ALL_LANGUAGES:
+    COMMANDS |= {"puma": ruby("gateway/backend.rb"), "spring": java("spring/backend.jar")}
+BACKENDS = [f"{kind}-1" for kind in COMMANDS]
 RESTARTS = int(os.environ.get("RESTARTS", "1"))
 """How often each backend is restarted."""
 
@@ -99,8 +99,8 @@ def play(stage: Stage) -> None:
         for name in BACKENDS[1:]:
             load.serves(name)
         backends["rust-1"].kill()
-        load.serves("fastify-1")
-        load.serves("puma-1")
+        for name in BACKENDS[2:]:
+            load.serves(name)
         stage.say("start them again; they replace the dead instances of the same id")
         for name in ("python-1", "rust-1"):
             backends[name] = start(name)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from stage import Program, Stage, go, node, python, ruby, rust
+from stage import ALL_LANGUAGES, Program, Stage, go, node, python, ruby, rust
 
 ELECTION = "example/report/leader"
 LAST = "example/report/last"
@@ -13,10 +13,12 @@ COMMANDS = {
     "node": node("leader-election/replica.mjs"),
     "rust": rust("example-replica"),
 }
+if not ALL_LANGUAGES:
+    del COMMANDS["ruby"]
 
 
 def play(stage: Stage) -> None:
-    """Start five replicas, end four leaderships, and check all writes."""
+    """Start a replica in each language, let each lead in turn, and check all writes."""
     first_revision = stage.client.get_range(LAST).header.revision + 1
 
     def start(name: str) -> Program:
@@ -52,8 +54,8 @@ def play(stage: Stage) -> None:
     paused.expect("^waiting")
     leader.expect(r"^report \d+")
 
-    # Twice, so that each language leads once.
-    for _ in range(2):
+    # Two languages have led and a third is leading. Go on until each has led once.
+    for _ in range(len(COMMANDS) - 3):
         stage.say("delete the leader's key; the store rejects its next write")
         present = stage.client.leader(ELECTION)
         assert present is not None
@@ -78,7 +80,7 @@ def play(stage: Stage) -> None:
     assert len({(name, token) for _, name, token in history}) == len(set(tokens)), (
         "two replicas had the same token"
     )
-    assert len(set(tokens)) == 5, "expected five leaderships"
+    assert len(set(tokens)) == len(COMMANDS), "expected one leadership for each language"
 
 
 def written(stage: Stage, first_revision: int) -> list[tuple[int, str, int]]:
