@@ -42,12 +42,9 @@ enum Verb {
         /// Languages without an SDK; fails if one has an SDK.
         #[arg(long, value_delimiter = ',')]
         absent: Vec<String>,
-        /// Reports of conformance runs.
+        /// Reports of conformance runs; without any, only the APIs are compared.
         #[arg(long, num_args = 1..)]
         report: Vec<PathBuf>,
-        /// Accept reports in which each scenario ran in one language.
-        #[arg(long)]
-        sampled: bool,
     },
     /// Print the operations, errors and scenarios as tables in Markdown.
     Tables,
@@ -94,12 +91,7 @@ fn print_line(text: &str) {
     let _ = writeln!(std::io::stdout(), "{text}");
 }
 
-fn check(
-    flags: &Flags,
-    absent: &[String],
-    reports: &[PathBuf],
-    sampled: bool,
-) -> Result<Vec<String>, String> {
+fn check(flags: &Flags, absent: &[String], reports: &[PathBuf]) -> Result<Vec<String>, String> {
     let root = &flags.root;
     let manifest = Manifest::load(&root.join(MANIFEST))?;
     let mut wrong = Vec::new();
@@ -129,9 +121,11 @@ fn check(
     for name in absent.iter().filter(|name| !there.contains_key(name.as_str())) {
         wrong.push(format!("unknown language: --absent {name}"));
     }
+    if reports.is_empty() {
+        return Ok(wrong);
+    }
     let reports = reports.iter().map(|path| Report::load(path)).collect::<Result<Vec<_>, _>>()?;
-    let must_report = if sampled { BTreeMap::new() } else { there };
-    wrong.extend(report::compare(&reports, &must_report));
+    wrong.extend(report::compare(&reports, &there));
     let scenarios = page::load_scenarios(&root.join(SCENARIOS))?;
     wrong.extend(report::complete(&reports, &scenarios));
     Ok(wrong)
@@ -164,7 +158,7 @@ fn main() -> ExitCode {
                 Vec::new()
             })
         }
-        Verb::Check { absent, report, sampled } => check(&flags, absent, report, *sampled),
+        Verb::Check { absent, report } => check(&flags, absent, report),
         Verb::Tables => print_tables(&flags).map(|()| Vec::new()),
     };
     let wrong = outcome.unwrap_or_else(|error| vec![error]);
