@@ -18,18 +18,25 @@ PYTHON ?= python3
 VERSION := $(shell sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml)
 HOST = $(shell PATH='$(PATH)' rustc --print host-tuple 2>/dev/null)
 TARGET := $(or $(CARGO_TARGET_DIR),target)
-FOLKMOOT := $(TARGET)/release/folkmoot
+PIP_INSTALL := pip install --quiet --disable-pip-version-check
+
+# RELEASE=1 selects the build that ships, for any target.
+PROFILE := $(if $(filter 1,$(RELEASE)),release,dev)
+BIN := $(TARGET)/$(PROFILE:dev=debug)
+FOLKMOOT := $(BIN)/folkmoot
+CARGO_BUILD = $(CARGO) build --profile $(PROFILE) --locked
 
 # All builds select the same packages, and then the targets in them. Cargo compiles a crate again for each set of
 # features, and the features depend on the selected packages. Only the code generators are built separately.
 ALL := --workspace $(addprefix --exclude folkmoot-,proto-gen bindgen)
 # Arguments for the program that a target runs, such as `make run ARGS='--name m1'`.
 ARGS ?=
-# The running server for targets that need one.
-ENDPOINT ?= 127.0.0.1:2379
 MEMBERS ?= 3
+# The suites to run. Only the command line sets these, because some systems have a NAME in the environment.
+NAME :=
+TIER :=
 
-.PHONY: run cluster check minimal-build test soak verify fix clean help help-all setup setup-test build lint generators
+.PHONY: run cluster test test-all test-nightly suite check lint fix bench clean help help-all setup build generators
 
 ##@ Folkmoot
 
@@ -39,58 +46,40 @@ run: build ### start a member on 127.0.0.1:2379 with its console, and an agent (
 cluster: build ### start three members on this machine (MEMBERS=5 for five)
 	scripts/cluster $(FOLKMOOT) $(MEMBERS)
 
-check: setup-test ### test your change within minutes
+# testing/suites.toml defines the suites, and the runner makes the targets that they need. TIMEOUT limits each suite, in
+# seconds, and LANES is how many run at a time.
+RUN_SUITES = $(PYTHON) testing/runner run $(TIMEOUT:%=--timeout %) $(LANES:%=--lanes %)
+
+test: setup-python ### test the server, the SDKs for Rust, Python, Node and Go, and the main examples
+	@$(RUN_SUITES) --tier 1
+
+test-all: setup-python ### also test the JVM, Ruby, the console, operations and chaos, and run the lints
+	@$(RUN_SUITES) --tier 1 2
+
+test-nightly: setup-python ### run the long suites with fresh seeds, for an hour or by NAME (see testing/nightly.md)
+	@$(PYTHON) testing/runner nightly --names '$(NAME)' $(LANES:%=--lanes %) $(ARGS)
+
+suite: setup-python ### list the test suites, or run some: make suite NAME=chaos ROUNDS=5
+	@$(RUN_SUITES) --names '$(NAME)' --tier $(TIER) $(if $(filter 1,$(NIGHTLY)),--nightly)
+
+check: setup-test console ### run only the tests that are closest to your change
 	scripts/check
 
-OLDEST_RUST := $(shell sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
-minimal-build: ## build with the oldest supported Rust and without RocksDB, and run the tour (requires rustup)
-	rustup toolchain install --profile minimal --no-self-update $(OLDEST_RUST)
-	RUSTUP_TOOLCHAIN=$(OLDEST_RUST) CARGO_TARGET_DIR=$(TARGET)/minimal $(MAKE) build ROCKSDB=no
-	$(PYTHON) testing/e2e/docs/tour.py $(TARGET)/minimal/release/folkmoot
-
-# Each part is a target of an included file. PART_TIMEOUT limits each part, in seconds. The stages are: the builds; the
-# tests that compute; the tests that wait for real deadlines; the console and others that do both; and chaos, which
-# limits the time without a write. The simulator and the checks of Go have no real clock, and get the CPU time that the
-# others leave. The long parts of a stage come first, so that its lanes end together.
-PARTS ?= programs client-tools then clients \
-	then idle:sim idle:go-lint idle:go-cross unit oracle quick-starts virtual-time doctests crash slips certificates \
-	attacks-dose python-lint node-lint console-lint examples-lint \
-	then operations-rest conformance go-conformance examples-test operations-founding python-test node-test deadlines \
-	go-test software compat recipes jvm spring ruby \
-	then console-test discovery-rest discovery-configuration operations-moves operations-backups stories-dose testkit tour \
-	then chaos
-# The soak also runs five members, and the scenarios, the examples and the console on etcd.
-test: export ROUNDS = 2
-test: export SIZES = 3
-test: export STORES = embedded
-test: export EXAMPLE_TESTS = not etcd
-# More scenarios at a time would starve the other parts of CPU time.
-test: export SCENARIO_JOBS = 4
-test: setup-test ### run the gate: a short dose of most tests
-	CLIENTS_READY=1 scripts/parts --lanes 4 --logs $(TARGET)/parts $(addprefix --timeout ,$(PART_TIMEOUT)) $(PARTS)
-
-# testing/soak.md defines the parts, and records their results.
-soak: setup-test tools ### run the oldest parts of the soak for an hour (ARGS names parts; see testing/soak.md)
-	scripts/soak --logs $(TARGET)/soak $(ARGS)
-
-verify: lint generators docs-check workflows-lint ### check lints, generated code, links and dependencies; changes no files
-	$(PROTO_GEN) --check
-	scripts/version
-	scripts/clauses
-	scripts/layers
-	scripts/compatibility
-	scripts/wording
-	scripts/test_soak.py
-	"$$(scripts/setup which-deny)" --locked check --hide-inclusion-graph bans licenses sources
+lint: setup-python ### check formatting, lints, generated code, links and dependencies
+	@$(RUN_SUITES) --names '*-lint'
 
 fix: console/node_modules/.ready generators python-sync setup-go ### format, apply lint fixes and generate code
 	scripts/version --write
 	$(PROTO_GEN)
-	$(CARGO) clippy --release $(ALL) --all-targets --fix --allow-dirty --allow-staged
+	$(CARGO) clippy $(ALL) --all-targets --fix --allow-dirty --allow-staged
 	$(CARGO) fmt --all
 	gofmt -w sdk-go examples
 	cp testkit/member.sh sdk-go/folkmoottest/
 	$(IN_CONSOLE) npm run --silent format
+
+bench: setup-python ### compare Folkmoot with etcd, ZooKeeper, Consul and Redis, and write the results to docs/
+	@$(RUN_SUITES) --names bench
+	@ARGS= $(RUN_SUITES) --names bench-peers
 
 clean: ## delete all that cargo has built
 	$(CARGO) clean
@@ -98,7 +87,7 @@ clean: ## delete all that cargo has built
 # A comment with three number signs describes a command that people type, and one with two describes another target.
 help:
 	@awk -F ':.* ### ' 'NF > 1 && /^[a-z]/ { printf "  make %-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
-	@printf '  make %-14s %s\n' help-all 'list all commands: for each SDK, test tool and package'
+	@printf '  make %-14s %s\n' help-all 'list all commands: also those that build SDKs, packages and the site'
 
 help-all:
 	@awk -F ':.* ###? ' '/^##@/ { print "\n" substr($$0, 5) } NF > 1 && /^[a-z]/ { printf "  make %-20s %s\n", $$1, $$2 }' \
@@ -107,26 +96,27 @@ help-all:
 setup:
 	@scripts/setup build
 
+# Installs one of the groups of programs that scripts/setup knows, such as `make setup-test` or `make setup-jvm`.
+setup-%:
+	@scripts/setup $*
+
 setup-test: setup
-	@scripts/setup test
+setup-test-all: setup-test
+setup-etcd: setup-go
 
 # ROCKSDB=no needs no C++ compiler, and makes the B-tree the default engine.
 build: setup console ## build the server and its command line
 ifeq ($(ROCKSDB),no)
 	@test -x $(FOLKMOOT) || echo 'building folkmoot without RocksDB: about 7 minutes on two cores'
-	$(CARGO) build --release --locked -p folkmoot --no-default-features --features s3
+	$(CARGO_BUILD) -p folkmoot --no-default-features --features s3
 else
 	@test -x $(FOLKMOOT) || echo 'building folkmoot and RocksDB: about 15 minutes on two cores, seconds for later builds'
-	$(CARGO) build --release --locked $(ALL) --bin folkmoot
+	$(CARGO_BUILD) $(ALL) --bin folkmoot
 endif
 
-lint: console ## check the format of the Rust code, and run clippy
-	$(CARGO) fmt --all --check
-	$(CARGO) clippy --release --locked $(ALL) --all-targets -- -D warnings
-
-# The generators run for a second, and would take minutes to optimise. Clippy checks them while they are compiled.
-generators:
-	CARGO_PROFILE_DEV_DEBUG=false RUSTC_WORKSPACE_WRAPPER=clippy-driver CLIPPY_ARGS=-Dwarnings \
+# Clippy checks the generators while they are compiled.
+generators: setup
+	RUSTC_WORKSPACE_WRAPPER=clippy-driver CLIPPY_ARGS=-Dwarnings \
 		$(CARGO) build --locked -p folkmoot-proto-gen -p folkmoot-bindgen
 PROTO_GEN := CARGO_MANIFEST_DIR=$(abspath proto/gen) $(TARGET)/debug/folkmoot-proto-gen
 BINDGEN := $(TARGET)/debug/folkmoot-bindgen

@@ -1,6 +1,6 @@
 # Rules for the documentation site. The Makefile at the root includes this file.
 
-.PHONY: docs docs-check docs-rust docs-node docs-java docs-kotlin docs-go docs-parity
+.PHONY: docs docs-env docs-rust docs-node docs-java docs-kotlin docs-go docs-parity
 
 DOCS := $(abspath $(TARGET))/docs
 DOCS_API := $(DOCS)/api
@@ -9,18 +9,16 @@ MKDOCS := NO_MKDOCS_2_WARNING=1 $(DOCS)/python/bin/mkdocs build
 
 ##@ Documentation
 
-docs: $(DOCS)/python/ready docs-rust docs-node docs-java docs-kotlin docs-go docs-parity ## build the site, with the API references
+docs: docs-env docs-rust docs-node docs-java docs-kotlin docs-go docs-parity ## build the site, with the API references
 	DOCS_API=$(DOCS_API) DOCS_PARITY=$(DOCS)/parity.md DOCS_GO=$(DOCS)/go.md DOCS_PYTHON_API=true \
 		$(MKDOCS) --site-dir $(SITE)
 	@echo 'open $(SITE)/index.html; the search needs a server: $(PYTHON) -m http.server -d $(SITE)'
 
-docs-check: $(DOCS)/python/ready ## check the links and anchors of all Markdown files
-	$(MKDOCS) --site-dir $(DOCS)/check
-
+docs-env: $(DOCS)/python/ready
 $(DOCS)/python/ready: docs/requirements.txt
 	@scripts/setup python
 	$(PYTHON) -m venv --clear $(@D)
-	$(@D)/bin/pip install --quiet --disable-pip-version-check -r $<
+	$(@D)/bin/$(PIP_INSTALL) -r $<
 	touch $@
 
 $(DOCS_API):
@@ -29,7 +27,7 @@ $(DOCS_API):
 # Selects one package: with $(ALL), rustdoc would document the whole workspace, and cargo would build RocksDB.
 docs-rust: | $(DOCS_API)
 	rm -rf $(TARGET)/doc $(DOCS_API)/rust
-	$(CARGO) doc --release --locked --no-deps -p folkmoot-client --features full
+	$(CARGO) doc --locked --no-deps -p folkmoot-client --features full
 	cp -R $(TARGET)/doc $(DOCS_API)/rust
 
 docs-go: setup-go | $(DOCS_API)
@@ -37,7 +35,7 @@ docs-go: setup-go | $(DOCS_API)
 		printf '\n## %s\n\n```text\n' $$name; go doc -all $$path; echo '```'; done > $(DOCS)/go.md
 
 docs-parity: | $(DOCS_API)
-	$(CARGO) run --quiet --release --locked -p folkmoot-parity -- tables > $(DOCS)/parity.md
+	$(CARGO) run --quiet --locked -p folkmoot-parity -- tables > $(DOCS)/parity.md
 
 docs/site/node_modules/.ready: docs/site/package-lock.json
 	scripts/setup node $(NODE_ENV_DIR)

@@ -1,4 +1,4 @@
-# Runs the lints and all tests with .ci/run. This workflow has not run on a hosted runner yet.
+# Runs the suites of `make test-all` with .ci/run. This workflow has not run on a hosted runner yet.
 name: ci
 
 on:
@@ -36,7 +36,7 @@ jobs:
           key: ci-${{ runner.arch }}-${{ steps.rust.outputs.version }}-${{ hashFiles('Cargo.lock') }}
           restore-keys: ci-${{ runner.arch }}-${{ steps.rust.outputs.version }}-
       - id: setup
-        run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" make setup-test
+        run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" make setup-test-all
       # The tests of a full disk mount a tmpfs, which needs root. In CI they fail without it.
       - run: |
           sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" .ci/run

@@ -78,9 +78,9 @@ jobs:
         run: |
           rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy --no-self-update
           pip install maturin --constraint sdk-python/requirements-dev.txt
-      - run: make build bindings ROCKSDB=no BINDINGS_FROM=debug
+      - run: make build bindings ROCKSDB=no RELEASE=1
       - run: scripts/packages --out target/testkit-packages --binary target/release/folkmoot server
-      - run: scripts/packages --out target/packages wheel addon native gem
+      - run: scripts/packages --profile release --out target/packages wheel addon native gem
       - uses: actions/upload-artifact@bbbca2ddaa5d8feaa63e36b76fdaad77386f024f # v7.0.0
         with: { name: "command-${{ matrix.runner }}", path: target/testkit-packages }
       - uses: actions/upload-artifact@bbbca2ddaa5d8feaa63e36b76fdaad77386f024f # v7.0.0
@@ -103,7 +103,7 @@ jobs:
         with: { python-version: "3.13" }
       - run: rustup toolchain install $env:RUSTUP_TOOLCHAIN --profile minimal --no-self-update
       - run: pip install maturin --constraint sdk-python/requirements-dev.txt
-      - run: python scripts/packages --out target/packages wheel addon native
+      - run: python scripts/packages --profile release --out target/packages wheel addon native
       - uses: actions/upload-artifact@bbbca2ddaa5d8feaa63e36b76fdaad77386f024f # v7.0.0
         with: { name: sdks-windows, path: target/packages }
 

@@ -1,6 +1,6 @@
-# Runs each part of the soak on a machine of its own, once a week. testing/soak.md defines the parts. The summary of a
-# run has the new rows of that page, for a maintainer to commit. This workflow has not run on a hosted runner yet.
-name: soak
+# Runs each nightly suite on a machine of its own, once a week. A run's summary has the new rows of testing/nightly.md,
+# for a maintainer to commit. This workflow has not run on a hosted runner yet.
+name: nightly
 
 on:
   schedule:
@@ -11,7 +11,7 @@ permissions:
   contents: read
 
 jobs:
-  parts:
+  suites:
     runs-on: ubuntu-24.04
     outputs:
       names: ${{ steps.list.outputs.names }}
@@ -21,20 +21,20 @@ jobs:
       - id: list
         shell: bash
         run: |
-          names=$(scripts/soak --list | jq --raw-input . | jq --slurp --compact-output .)
+          names=$(python3 testing/runner nightly --list | jq --raw-input . | jq --slurp --compact-output .)
           echo "names=$names" >> "$GITHUB_OUTPUT"
 
-  soak:
-    needs: parts
+  nightly:
+    needs: suites
     strategy:
       fail-fast: false
       matrix:
-        part: ${{ fromJSON(needs.parts.outputs.names) }}
+        suite: ${{ fromJSON(needs.suites.outputs.names) }}
     runs-on: ubuntu-24.04
-    # The first build, and the largest budget.
-    timeout-minutes: 360
+    # The first build, and the longest time limit.
+    timeout-minutes: 240
     env:
-      PART: ${{ matrix.part }}
+      SUITE: ${{ matrix.suite }}
     steps:
       # The test of upgrades builds an earlier commit.
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
@@ -55,16 +55,16 @@ jobs:
       # Loop devices, namespaces and containers need root. A failed test keeps its evidence in TMPDIR, whose name is short
       # because it also holds sockets.
       - run: |
-          mkdir -m 1777 /tmp/soak
+          mkdir -m 1777 /tmp/nightly
           sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" "CARGO_TARGET_DIR=$HOME/.cache/folkmoot/target" \
-            TMPDIR=/tmp/soak make soak ARGS="$PART"
+            TMPDIR=/tmp/nightly make test-nightly NAME="$SUITE"
       # An unchanged row is the result of an earlier run.
       - if: always()
         run: |
-          if git diff --quiet testing/soak.md; then echo "no result was recorded" >&2; exit 1; fi
-          grep -F -e '| part |' -e '|---' -e "| \`$PART\` |" testing/soak.md >> "$GITHUB_STEP_SUMMARY"
+          if git diff --quiet testing/nightly.md; then echo "no result was recorded" >&2; exit 1; fi
+          grep -F -e '| suite |' -e '|---' -e "| \`$SUITE\` |" testing/nightly.md >> "$GITHUB_STEP_SUMMARY"
       - if: failure()
-        run: sudo tar --create --sparse --zstd --file evidence.tar.zst /tmp/soak ~/.cache/folkmoot/target/soak
+        run: sudo tar --create --sparse --zstd --file evidence.tar.zst /tmp/nightly ~/.cache/folkmoot/target/nightly
       - if: failure()
         uses: actions/upload-artifact@bbbca2ddaa5d8feaa63e36b76fdaad77386f024f # v7.0.0
-        with: { name: "soak-${{ matrix.part }}", path: evidence.tar.zst }
+        with: { name: "nightly-${{ matrix.suite }}", path: evidence.tar.zst }

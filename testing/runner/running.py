@@ -1,0 +1,93 @@
+"""Builds what suites need, runs them side by side, and prints their output and times."""
+
+import itertools
+import sys
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+from processes import Result, execute
+from suites import STAGES
+
+# These describe the call of make that started the runner, and would confuse a make that a suite starts.
+CALLER_VARIABLES = {"MAKEFLAGS", "MAKEOVERRIDES", "MFLAGS", "NAME", "TIER", "ARGS", "NIGHTLY", "TIMEOUT", "LANES"}
+
+
+def clock(seconds):
+    return f"{int(seconds) // 60}:{int(seconds) % 60:02}"
+
+
+class Run:
+    """One call of the runner, with the results so far."""
+
+    def __init__(self, environment, logs):
+        self.environment = {name: value for name, value in environment.items() if name not in CALLER_VARIABLES}
+        self.logs = logs
+        self.results = {}
+        self.start = time.monotonic()
+        self.printing = threading.Lock()
+        logs.mkdir(parents=True, exist_ok=True)
+
+    def build(self, suites):
+        """Makes all that the suites need, so that no build replaces a file under a running test. Exits on failure."""
+        for is_release, name in (False, "build"), (True, "release build"):
+            needs = dict.fromkeys(need for suite in suites if suite.release == is_release for need in suite.needs)
+            if not needs:
+                continue
+
+            # A missing system package should show before the long compilations.
+            targets = sorted(needs, key=lambda need: not need.startswith("setup"))
+            command = ["make", "--no-print-directory", *targets, *(["RELEASE=1"] if is_release else [])]
+            self.results[name] = execute(command, self.environment)
+            if self.results[name].failure:
+                sys.exit(f"the {name} failed, so no suite has run")
+
+    def suite(self, suite, arguments=(), timeout=None, is_live=False, is_idle=False):
+        """Runs a suite. Unless its output is live, it goes to a log, which is printed at the end."""
+        environment = {name: str(value) for name, value in suite.variables.items()} | self.environment
+        if suite.release:
+            environment["RELEASE"] = "1"
+        script = f"SUITE=$0; source testing/suites.sh; {suite.command}"
+        priority = ["nice", "-n", "19"] if is_idle else []
+        command = [*priority, "bash", "-eu", "-o", "pipefail", "-c", script, suite.name, *arguments]
+
+        path = self.logs / f"{suite.name}.log"
+        with path.open("w") as log:
+            result = execute(command, environment, None if is_live else log, timeout)
+
+        with self.printing:
+            self.results[suite.name] = result
+            outcome = f"FAILED with {result.failure}" if result.failure else "passed"
+            print(f"\n===== {suite.name}: {outcome} after {clock(result.seconds)} =====", flush=True)
+            sys.stdout.buffer.write(path.read_bytes())
+            sys.stdout.flush()
+        return result
+
+    def failed(self):
+        return [name for name, result in self.results.items() if result.failure]
+
+    def print_times(self):
+        cpu_seconds = sum(result.cpu_seconds for result in self.results.values())
+        total = Result(time.monotonic() - self.start, cpu_seconds, None)
+
+        print("\n  time     CPU  suite")
+        for name, result in (self.results | {"total": total}).items():
+            mark = "  FAILED" if result.failure else ""
+            print(f"{clock(result.seconds):>6}  {clock(result.cpu_seconds):>6}  {name}{mark}")
+
+
+def in_lanes(suites, lanes, run):
+    """Calls `run` for each suite in order, `lanes` at a time, except for suites that run alone."""
+    for alone, group in itertools.groupby(suites, lambda suite: suite.alone):
+        with ThreadPoolExecutor(1 if alone else lanes) as pool:
+            list(pool.map(run, group))
+
+
+def in_stages(suites, lanes, run):
+    """Runs one stage after another, which keeps suites with deadlines away from those that compute."""
+    with ThreadPoolExecutor(lanes) as pool:
+        idle = [pool.submit(run, suite, is_idle=True) for suite in suites if suite.stage == "idle"]
+        for stage in STAGES:
+            in_lanes([suite for suite in suites if suite.stage == stage], lanes, run)
+        for future in idle:
+            future.result()

@@ -1,0 +1,129 @@
+# shellcheck shell=bash disable=SC2034
+# Paths and functions for the commands in suites.toml. The runner sources this file in the root of the repository.
+
+absolute() { if [[ $1 == /* ]]; then echo "$1"; else echo "$PWD/$1"; fi; }
+
+# The makefiles build into these folders.
+TARGET=$(absolute "${CARGO_TARGET_DIR:-target}")
+if [ "${RELEASE:-}" = 1 ]; then
+  PROFILE=release BIN=$TARGET/release
+else
+  PROFILE=dev BIN=$TARGET/debug
+fi
+MUTANTS=$TARGET/mutants/${BIN##*/}
+GO_BIN=$TARGET/go/bin
+SDK_PYTHON=$TARGET/python/bin/python
+E2E_ENV=$TARGET/discovery
+CONSUL=$E2E_ENV/consul/bin/consul
+JVM=$TARGET/jvm
+LIBRARY=$TARGET/debug/libfolkmoot_ffi.so
+if [ "$(uname -s)" = Darwin ]; then LIBRARY=${LIBRARY%.so}.dylib; fi
+
+# The server under test, and the first seed of all random tests.
+FOLKMOOT=$(absolute "${FOLKMOOT:-$BIN/folkmoot}")
+START=${START:-1}
+export PROPTEST_RNG_SEED=$START
+
+# A test must never reach the cluster of a developer's current context.
+export FOLKMOOT_CONTEXTS_FILE=/dev/null
+export COMPAT_CACHE=${COMPAT_CACHE:-$TARGET/compat}
+
+# These flags must select the same packages as ALL in the Makefile, or cargo would compile crates again.
+WORKSPACE=(--locked --workspace --exclude folkmoot-proto-gen --exclude folkmoot-bindgen)
+JAVA_FLAGS='-XX:TieredStopAtLevel=1 -XX:+UseSerialGC'
+
+# Filters for the Rust tests that only run nightly.
+DIFFERENTIAL_CONTROLS='binary_id(folkmoot-differential::against_etcd)'
+LARGE_TESTS='(test(with_ten_thousand_waiters) | test(one_report_after_a_long_outage))'
+
+newest_etcd() { scripts/setup which-etcd; }
+packaged_etcd() { scripts/setup which-etcd packaged; }
+
+# Each of these runs a command with more variables. They combine, as in `with_binary with_node npm test`.
+with_binary() { FOLKMOOT_BINARY=$FOLKMOOT "$@"; }
+with_library() { FOLKMOOT_LIBRARY=$LIBRARY "$@"; }
+with_python() { VIRTUAL_ENV=$TARGET/python PATH=$TARGET/python/bin:$PATH "$@"; }
+with_node() { PATH=$TARGET/node/node_modules/.bin:$PATH "$@"; }
+with_maven() { MAVEN_OPTS="$JAVA_FLAGS -Dmaven.repo.local=$TARGET/maven" "$@"; }
+with_registries() { PATH=$TARGET/rehearsal/bin:$TARGET/rehearsal/node_modules/.bin:$PATH with_node "$@"; }
+without_cgo() { CGO_ENABLED=0 GOFLAGS='-trimpath -buildvcs=false' "$@"; }
+
+cargo_test() { cargo test --profile $PROFILE "${WORKSPACE[@]}" "$@"; }
+nextest() { with_binary "$(scripts/setup which-nextest)" nextest run --cargo-profile $PROFILE "${WORKSPACE[@]}" "$@"; }
+# Go's cache of test results doesn't notice a new server, hence -count.
+go_test() { with_binary go test -C sdk-go -vet=off -count=1 "$@"; }
+maven_test() { with_binary with_library with_maven mvn --batch-mode --no-transfer-progress "$@" surefire:test; }
+console_test() { (cd console && FOLKMOOT=$FOLKMOOT with_node npm test --silent -- "$@"); }
+
+ruff_check() {
+  with_python ruff format --check --quiet .
+  with_python ruff check --quiet .
+}
+
+e2e_python() { PATH=$PATH:/usr/sbin with_binary "$E2E_ENV/bin/python" "$@"; }
+discovery_python() { ETCD=$(newest_etcd) e2e_python "$@"; }
+examples_python() { (cd examples && EXAMPLES_BIN=$BIN with_binary with_library with_node with_python python "$@"); }
+
+# The tests of the recipes use the examples' harness, and run in that folder.
+recipes_python() {
+  PYTHONPATH=. START=$START GO_RECIPES=$GO_BIN/recipes SPRING_CLASS_PATH=$TARGET/spring-boot-starter/dependencies \
+    examples_python "$@"
+}
+
+operations_test() { e2e_python -m pytest -q -m 'not nightly' --durations=5 "$@"; }
+operations_nightly() { SDK_PYTHON=$SDK_PYTHON e2e_python -m pytest -v -s -m nightly "$@"; }
+discovery_test() { discovery_python -m pytest -q -m 'not nightly' "$@"; }
+discovery_nightly() { NIGHTLY=1 discovery_python -m pytest -v "$@"; }
+recipes_nightly() { recipes_python -m pytest -v -s -m nightly "$@"; }
+
+# Compares SEEDS seeds with the newest etcd. A third as many each have users, use the JSON gateway, or run against the
+# packaged etcd.
+differential() {
+  local diff=("$BIN/folkmoot-differential" diff --start "$START" --folkmoot "$FOLKMOOT" "$@")
+  "${diff[@]}" --seeds "$SEEDS" --etcd "$(newest_etcd)"
+  "${diff[@]}" --seeds $((SEEDS / 3)) --etcd "$(newest_etcd)" --profile auth
+  "${diff[@]}" --seeds $((SEEDS / 3)) --etcd "$(newest_etcd)" --profile gateway
+  "${diff[@]}" --seeds $((SEEDS / 3)) --etcd "$(packaged_etcd)"
+}
+
+# Injects ROUNDS rounds of faults into a cluster of each of the SIZES.
+chaos() {
+  local members
+  for members in $SIZES; do
+    "$BIN/folkmoot-chaos" run --program folkmoot --binary "$FOLKMOOT" --members "$members" --rounds "$ROUNDS" \
+      --seed "$START" --mutate ${CI:+--links namespaces} "$@"
+  done
+}
+
+# Prints the command of a language's actor for the conformance scenarios.
+actor() {
+  case $1 in
+    rust) echo "$BIN/folkmoot-conformance-rust" ;;
+    python) echo "$SDK_PYTHON sdk-python/conformance/actor.py" ;;
+    node) echo 'node sdk-node/conformance/actor.mjs' ;;
+    go) echo "$GO_BIN/actor" ;;
+    kotlin) echo "java $JAVA_FLAGS @$JVM/arguments io.folkmoot.test.KotlinActor" ;;
+    java) echo "java $JAVA_FLAGS @$JVM/arguments io.folkmoot.test.JavaActor" ;;
+    ruby) echo 'ruby sdk-ruby/conformance/actor.rb' ;;
+    *) echo "unknown language, use rust, python, node, go, kotlin, java or ruby: $1" >&2 && return 2 ;;
+  esac
+}
+
+# Each suite has its own folder of reports, because several may run at once.
+REPORTS=$TARGET/conformance/$SUITE
+
+# scenarios 'LANGUAGE...' ARGUMENT...: runs the conformance scenarios on each of the STORES.
+scenarios() {
+  local language store adapters=()
+  for language in $1; do
+    adapters+=(--adapter "$language=$(actor "$language")")
+  done
+
+  mkdir -p "$REPORTS"
+  for store in $STORES; do
+    with_binary with_library with_node "$BIN/folkmoot-conformance" "${adapters[@]}" --testd "$BIN/folkmoot-testd" \
+      --jobs "$JOBS" --store "$store" --report "$REPORTS/${1%% *}-${store%%=*}.json" "${@:2}"
+  done
+}
+
+compare_sdks() { with_binary with_library "$BIN/folkmoot-parity" --java-arguments "$JVM/arguments" check "$@"; }
