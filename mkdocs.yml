@@ -1,4 +1,4 @@
-# `make docs` builds the site, and `make docs-check` checks its links. Every Markdown file of the repository is a page
+# `make docs` builds the site, and `make lint` checks its links. Every Markdown file of the repository is a page
 # and needs an entry in `nav`, by its path from docs/. docs/site/hooks.py adds the pages outside docs/.
 site_name: Folkmoot
 site_description: An etcd-compatible store for service discovery, configuration, locks and leader election
@@ -140,7 +140,8 @@ nav:
       - Verifier of certificates: ../crates/trust/README.md
       - Testing:
           - Test tools: ../testing/README.md
-          - Nightly tests: ../testing/soak.md
+          - Nightly tests: ../testing/nightly.md
+          - Test durations: ../testing/durations.md
           - Robustness checks of etcd: ../testing/faults/robustness/README.md
           - Power cuts: ../testing/faults/power_cuts/README.md
           - Conformance of the SDKs: ../testing/conformance/README.md

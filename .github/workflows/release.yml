@@ -24,7 +24,7 @@ env:
   CARGO_INCREMENTAL: "0"
   OCI_URL: https://ghcr.io/folkmoot
 
-# `make release-rehearsal` runs these steps. With --setup-only, it ends each job after the step `setup`.
+# `make suite NAME=release-rehearsal` runs these steps. With --setup-only, it ends each job after the step `setup`.
 jobs:
   # A wrong tag fails here, and not after hours of compilation.
   tag:

@@ -1,6 +1,6 @@
 """Installs the command from the archive, with pip and with npm, and checks that all three behave alike.
 
-`make installs` runs this file in a Debian without compilers and without a network. PACKAGES names the folder of the
+The `installs` suite runs this in a Debian without compilers and without a network. PACKAGES names the folder of the
 packages. That system has neither pytest nor the repository, so the file uses only the standard library.
 """
 
@@ -30,7 +30,7 @@ def shell(script, folder):
 
 def setUpModule():
     compilers = list(filter(shutil.which, ["cc", "gcc", "clang", "ld", "make", "rustc", "cargo"]))
-    assert not compilers, f"system has compilers, run make installs found={compilers}"
+    assert not compilers, f"system has compilers, run make suite NAME=installs found={compilers}"
 
 
 class Installation:

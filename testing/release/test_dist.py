@@ -1,4 +1,4 @@
-"""Checks in a minute that scripts/dist builds a small program reproducibly. `make reproducible` checks the server.
+"""Checks in a minute that scripts/dist builds a small program reproducibly. Another suite checks the server.
 
 The program embeds paths and times as the server does: in C, in C++, in a crate of a registry, in generated
 code, and in the pages of the console.

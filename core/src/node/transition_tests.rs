@@ -78,7 +78,7 @@ fn a_removal_is_durable_on_the_last_voter_before_the_peer_stops() {
 }
 
 /// Injects the known bugs that the simulator finds too rarely, and checks that a test catches each. Run by
-/// `make mutants`.
+/// `make suite NAME=mutants`.
 #[cfg(feature = "mutants")]
 #[test]
 #[ignore = "puts a bug into the whole process"]

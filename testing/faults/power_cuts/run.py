@@ -121,7 +121,7 @@ def describe(result: Result) -> str:
     report = f"{verdict} {result.plan} cut={len(result.cuts) + 1}: {result.failure}"
     if result.folder.exists():
         report += f"\n  images and logs: {result.folder}"
-        report += f"\n  repeat: make power-cuts START={result.plan.seed} CUTS={CUTS_PER_SCENARIO}"
+        report += f"\n  repeat: make suite NAME=power-cuts START={result.plan.seed} CUTS={CUTS_PER_SCENARIO}"
     return report
 
 

@@ -81,7 +81,7 @@ func (c *campaign) run(ctx context.Context, s scenario) error {
 		c.failedSeeds = append(c.failedSeeds, s.seed)
 		fmt.Printf("%s FAILED: %v\n", s, problem)
 		fmt.Printf("  etcd's report, the timeline and the members' logs are in %s\n", dir)
-		fmt.Printf("  to repeat its faults: make robustness START=%d RUNS=1\n", s.seed)
+		fmt.Printf("  to repeat its faults: make suite NAME=robustness START=%d RUNS=1\n", s.seed)
 		return nil
 	}
 

@@ -1,6 +1,6 @@
 //! Fuzz targets: functions that take any bytes, and panic if a property does not hold.
 //!
-//! `make fuzz` runs them under libFuzzer (`libfuzzer/`). `make test` replays the inputs in `inputs/`.
+//! `make suite NAME=fuzz` runs them under libFuzzer (`libfuzzer/`). `make test` replays the inputs in `inputs/`.
 //!
 //! Targets compute valid checksums and signatures themselves, so that fuzzed inputs get past those checks.
 

@@ -30,7 +30,7 @@ fn saved_seeds_fail_with_their_bug_and_pass_without_it() {
         let finding = run();
         assert!(finding.is_none(), "{path}: {finding:?}");
 
-        // Only the build of `make mutants` contains the mutants of the core.
+        // Only the build of `make suite NAME=mutants` contains the mutants of the core.
         if mutants::choose(Some(mutant)) {
             let finding = run();
             mutants::choose(None);

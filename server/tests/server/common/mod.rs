@@ -15,7 +15,7 @@ use tempfile::TempDir;
 use tonic::transport::Channel;
 use tonic::{Code, Status, Streaming};
 
-/// Returns the engine named by `FOLKMOOT_STORAGE_ENGINE`. `make engines` sets this variable to run the tests with each
+/// Returns the engine named by `FOLKMOOT_STORAGE_ENGINE`. The `engines` suite sets it to run the tests with each
 /// engine.
 pub fn storage_engine() -> Option<folkmoot_server::EngineKind> {
     std::env::var("FOLKMOOT_STORAGE_ENGINE").ok().map(|name| name.parse().expect("an engine"))

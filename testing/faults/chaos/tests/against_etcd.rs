@@ -1,7 +1,7 @@
 //! Runs `folkmoot-chaos` against real etcd clusters, to check that it reports no false positives, notices falsified
 //! histories, finds known bugs of etcd 3.4, and leaves no process or file behind.
 //!
-//! Needs an etcd program (`ETCD`, default `etcd`), so these tests run only in `make soak`, or by
+//! Needs an etcd program (`ETCD`, default `etcd`), so these tests run only in `make test-nightly`, or by
 //! `cargo test --release -p folkmoot-chaos -- --ignored`.
 
 use std::path::Path;
