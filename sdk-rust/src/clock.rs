@@ -8,7 +8,7 @@ use std::time::Duration;
 
 /// Returns the time of the wall clock, in milliseconds since 1970. Only schedules and records use it.
 pub(crate) fn now_ms() -> i64 {
-    #[cfg(all(test, feature = "virtual-time"))]
+    #[cfg(test)]
     if let Some(elapsed) = crate::virtual_store::elapsed() {
         const START_MS: i64 = 1_800_000_000_000;
         return START_MS + elapsed.as_millis() as i64;
@@ -33,7 +33,7 @@ impl BootInstant {
     /// Returns the current time.
     #[cfg(unix)]
     pub fn now() -> Self {
-        #[cfg(all(test, feature = "virtual-time"))]
+        #[cfg(test)]
         if let Some(elapsed) = crate::virtual_store::elapsed() {
             return Self(elapsed);
         }

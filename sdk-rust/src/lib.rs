@@ -82,9 +82,9 @@ mod test_support;
 mod trace;
 mod transport;
 mod view;
-#[cfg(all(test, feature = "virtual-time"))]
+#[cfg(test)]
 mod virtual_store;
-#[cfg(all(test, feature = "virtual-time"))]
+#[cfg(test)]
 mod virtual_time;
 pub mod watch;
 mod watch_hub;

@@ -37,7 +37,7 @@ pub fn is_outage(error: &Error) -> bool {
 
 /// Gives access to the time of the last outage, in nanoseconds since the boot; 0 before the first.
 fn with_last<T>(access: impl FnOnce(&AtomicU64) -> T) -> T {
-    #[cfg(all(test, feature = "virtual-time"))]
+    #[cfg(test)]
     if crate::virtual_store::elapsed().is_some() {
         return crate::virtual_store::with(|store| access(&store.last_outage));
     }

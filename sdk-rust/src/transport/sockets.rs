@@ -90,7 +90,7 @@ impl Sockets {
 
 #[cfg(unix)]
 async fn open_unix(path: String) -> io::Result<Box<dyn Socket>> {
-    #[cfg(all(test, feature = "virtual-time"))]
+    #[cfg(test)]
     if let Some(socket) = crate::virtual_store::connect() {
         return Ok(Box::new(socket?));
     }

@@ -2,6 +2,7 @@
 
 #![allow(clippy::print_stderr)]
 
+#[cfg(feature = "opentelemetry")]
 mod metrics;
 mod observability;
 mod outages;
