@@ -158,8 +158,8 @@ impl Member {
         let incoming = futures_util::stream::unfold(connections, |mut connections| async {
             connections.recv().await.map(|connection| (connection, connections))
         });
-        let server = tonic::transport::Server::builder().add_service(KvServer::new(store.clone()));
-        tokio::spawn(server.serve_with_incoming(incoming));
+        let service = KvServer::new(store.clone());
+        tokio::spawn(tonic::transport::Server::builder().serve_with_incoming(service, incoming));
         Ok(Self { address, side, store, connection_count })
     }
 

@@ -47,9 +47,9 @@ async fn a_sampled_request_reaches_the_collector_as_a_child_of_its_caller() {
         config.tracing.address = listener.local_addr().unwrap().to_string();
     });
     let (sender, mut exported) = mpsc::unbounded_channel();
-    let collector =
-        tonic::transport::Server::builder().add_service(TraceServiceServer::new(Collector(sender)));
-    tokio::spawn(collector.serve_with_incoming(TcpListenerStream::new(listener)));
+    let collector = TraceServiceServer::new(Collector(sender));
+    let incoming = TcpListenerStream::new(listener);
+    tokio::spawn(tonic::transport::Server::builder().serve_with_incoming(collector, incoming));
     let mut kv = server.kv().await;
     put(&mut kv, "not", "sampled").await;
     let mut sampled = Request::new(put_request("canary", "canary"));
