@@ -40,7 +40,7 @@ TIER :=
 
 ##@ Folkmoot
 
-run: build ### start a member on 127.0.0.1:2379 with its console, and an agent (ROCKSDB=no needs no C++ compiler)
+run: build ### start a member on 127.0.0.1:2379 with its console, and an agent (RELEASE=1 for the optimised build)
 	$(FOLKMOOT) dev $(ARGS)
 
 cluster: build ### start three members on this machine (MEMBERS=5 for five)
@@ -104,13 +104,15 @@ setup-test: setup
 setup-test-all: setup-test
 setup-etcd: setup-go
 
-# ROCKSDB=no needs no C++ compiler, and makes the B-tree the default engine.
+# ROCKSDB=no needs no C++ compiler, and makes the B-tree the default engine. A release build selects only the server, so
+# that it gets none of the features that the tests enable.
 build: setup console ## build the server and its command line
+	@test -x $(FOLKMOOT) || echo 'building folkmoot for the first time; README.md says how long that takes'
 ifeq ($(ROCKSDB),no)
-	@test -x $(FOLKMOOT) || echo 'building folkmoot without RocksDB: about 7 minutes on two cores'
 	$(CARGO_BUILD) -p folkmoot --no-default-features --features s3
+else ifeq ($(PROFILE),release)
+	$(CARGO_BUILD) -p folkmoot
 else
-	@test -x $(FOLKMOOT) || echo 'building folkmoot and RocksDB: about 15 minutes on two cores, seconds for later builds'
 	$(CARGO_BUILD) $(ALL) --bin folkmoot
 endif
 

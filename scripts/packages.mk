@@ -26,8 +26,7 @@ dist: setup-python setup-etcd dist-binary ### build and test the binary to ship
 	FOLKMOOT=$(DIST) SEEDS=150 $(RUN_SUITES) --names 'differential crash tour'
 	@ls -lh $(DIST) $(DIST).debug
 
-# These targets compile nothing, so `sudo make install` needs no Rust. They take the release binary that was built last,
-# because a dev binary may depend on a library in its builder's cache.
+# These targets compile nothing, so `sudo make install` needs no Rust. They take the release binary that was built last.
 BINARY ?= $(or $(shell ls -t $(DIST) $(TARGET)/release/folkmoot 2>/dev/null | head -1),$(DIST))
 PREFIX ?= /usr/local
 PACKAGE_SERVER = scripts/release --binary '$(BINARY)' --out $(TARGET)/server

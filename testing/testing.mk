@@ -12,7 +12,7 @@ programs: setup console ## also build the Rust tests and examples
 	$(CARGO_BUILD) $(ALL) --lib --bins --tests --examples
 
 bench-tools: build
-	$(CARGO_BUILD) $(ALL) --bin folkmoot-bench
+	$(CARGO_BUILD) -p folkmoot-bench
 
 # Programs with known bugs get a folder of their own, so that no other test runs them. They share the compiled
 # dependencies with the ordinary build; before Rust 1.91, cargo compiles those again.

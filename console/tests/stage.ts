@@ -9,7 +9,7 @@ import { promisify } from 'node:util'
 import { test as base, expect, type Page } from '@playwright/test'
 
 export { expect }
-export const FOLKMOOT = process.env.FOLKMOOT ?? resolve('../target/release/folkmoot')
+export const FOLKMOOT = process.env.FOLKMOOT ?? resolve('../target/debug/folkmoot')
 
 type Bytes = string | Buffer
 const base64 = (bytes: Bytes) => Buffer.from(bytes).toString('base64')

@@ -6,7 +6,7 @@ import { createInterface } from 'node:readline'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { Client } from 'folkmoot'
 
-export const BINARY = process.env['FOLKMOOT_BINARY'] ?? resolve('../target/release/folkmoot')
+export const BINARY = process.env['FOLKMOOT_BINARY'] ?? resolve('../target/debug/folkmoot')
 /** The stores for tests, as `folkmoot-testd` names them. */
 export const FOLKMOOT = `folkmoot=${BINARY}`
 export const ETCD = `etcd=${process.env['ETCD_BINARY'] ?? '/usr/bin/etcd'}`

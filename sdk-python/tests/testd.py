@@ -12,7 +12,7 @@ from functools import cache
 from pathlib import Path
 from typing import Any
 
-BINARY = Path(os.environ.get("FOLKMOOT_BINARY") or Path(__file__).parents[2] / "target/release/folkmoot")
+BINARY = Path(os.environ.get("FOLKMOOT_BINARY") or Path(__file__).parents[2] / "target/debug/folkmoot")
 
 
 @cache

@@ -6,7 +6,7 @@ same while its process is killed and started again:
     sys.path.append(str(Path(__file__).resolve().parent / "../harness/python"))
     from harness import Site, start_all
 
-    with Site(folkmoot="target/release/folkmoot") as site:
+    with Site(folkmoot="target/debug/folkmoot") as site:
         members = site.cluster(3, flags=["--storage-engine=btree"])
         start_all(members)
         members[0].put("key", "value")
@@ -39,7 +39,7 @@ from typing import Any, TypeVar
 
 ROOT = Path(__file__).resolve().parents[3]
 """The root of the repository."""
-FOLKMOOT = os.path.abspath(os.environ.get("FOLKMOOT_BINARY") or ROOT / "target/release/folkmoot")
+FOLKMOOT = os.path.abspath(os.environ.get("FOLKMOOT_BINARY") or ROOT / "target/debug/folkmoot")
 """The binary under test, unless a site names another."""
 HOST = "127.0.0.1"
 HANG_SECONDS = 60

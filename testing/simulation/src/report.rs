@@ -10,7 +10,7 @@ const LINES: usize = 60;
 /// Returns the command that replays a seed.
 pub fn command(seed: u64, profile: Profile, overrides: &Overrides) -> String {
     let mut command =
-        format!("cargo run --release -p folkmoot-sim -- --seed {seed} --profile {} --trace", profile.name());
+        format!("cargo run -p folkmoot-sim -- --seed {seed} --profile {} --trace", profile.name());
     let list = |items: Vec<String>| items.join(",");
     if !overrides.without.is_empty() {
         let kinds = overrides.without.iter().map(|kind| kind.name().to_owned()).collect();
@@ -30,7 +30,7 @@ pub fn command(seed: u64, profile: Profile, overrides: &Overrides) -> String {
 
 /// Returns the command that reduces a seed and writes it to `testing/simulation/seeds`.
 fn shrinking(seed: u64, profile: Profile) -> String {
-    format!("cargo run --release -p folkmoot-sim -- shrink --seed {seed} --profile {}", profile.name())
+    format!("cargo run -p folkmoot-sim -- shrink --seed {seed} --profile {}", profile.name())
 }
 
 /// Runs the seed again with a trace and returns the report.

@@ -159,6 +159,12 @@ fn log_origins(chosen: &ResolvedConfig) {
 
 /// Completes the configuration, including the discovery of a new cluster, and runs the member until it stops.
 fn serve(mut config: Config, companion: Option<Companion>) -> Result<()> {
+    if env!("BUILD_PROFILE") != "release" {
+        tracing::warn!(
+            "this is a development build; for production and benchmarks, use `make run RELEASE=1`"
+        );
+    }
+
     os::disable_huge_pages();
     if config.memory_mlock {
         lock_memory()?;

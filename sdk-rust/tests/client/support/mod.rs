@@ -56,7 +56,7 @@ pub fn folkmoot() -> PathBuf {
     std::env::var_os("FOLKMOOT_BINARY").map(PathBuf::from).unwrap_or_else(|| {
         // The test binary is in <target>/<profile>/deps.
         let here = std::env::current_exe().expect("the path of the test");
-        here.ancestors().nth(3).expect("a target directory").join("release/folkmoot")
+        here.ancestors().nth(3).expect("a target directory").join("debug/folkmoot")
     })
 }
 

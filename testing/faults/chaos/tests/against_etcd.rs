@@ -2,7 +2,7 @@
 //! histories, finds known bugs of etcd 3.4, and leaves no process or file behind.
 //!
 //! Needs an etcd program (`ETCD`, default `etcd`), so these tests run only in `make test-nightly`, or by
-//! `cargo test --release -p folkmoot-chaos -- --ignored`.
+//! `cargo test -p folkmoot-chaos -- --ignored`.
 
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
