@@ -5,7 +5,7 @@ FROM docker.io/library/rust:1-bookworm AS build
 WORKDIR /src
 COPY . .
 RUN scripts/setup python && make setup console \
-    && scripts/dist --out /out/folkmoot -- -p folkmoot \
+    && scripts/dist --out /out/folkmoot \
     && scripts/release --binary /out/folkmoot --out /out root
 
 FROM scratch AS root

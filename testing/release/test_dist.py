@@ -5,11 +5,10 @@ code, and in the pages of the console.
 """
 
 import re
-import runpy
 
 from commands import ROOT, run
 
-DIST_PROFILE = re.search(r"\[profile\.dist\].*?\n\n", (ROOT / "Cargo.toml").read_text(), re.S)[0]
+RELEASE_PROFILE = re.search(r"\[profile\.release\].*?\n\n", (ROOT / "Cargo.toml").read_text(), re.S)[0]
 FILES = {
     "Cargo.toml": """
         package = { name = "folkmoot", edition = "2024" }
@@ -17,7 +16,7 @@ FILES = {
         build-dependencies = { cc = "1" }
         [workspace]
     """
-    + DIST_PROFILE,
+    + RELEASE_PROFILE,
     "build.rs": """fn main() {
         let here = std::env::current_dir().unwrap();
         cc::Build::new().file(here.join("one.c")).compile("one");
@@ -53,22 +52,14 @@ class Project:
         self.variables = {"CARGO_HOME": folder / "cargo", "CARGO_TARGET_DIR": folder / "target"}
         run("cargo", "generate-lockfile", cwd=self.folder, **self.variables)
 
-    def build(self, *flags, **variables):
-        run("python3", "scripts/dist", "--out=out/folkmoot", *flags, cwd=self.folder, **self.variables, **variables)
+    def build(self):
+        run("python3", "scripts/dist", "--out=out/folkmoot", cwd=self.folder, **self.variables)
         return run("sha256sum", "folkmoot", "folkmoot.debug", cwd=self.folder / "out")
 
 
-def test_two_folders_and_one_profile_give_one_binary(tmp_path):
+def test_two_folders_give_one_binary(tmp_path):
     first = Project(tmp_path / "first")
-    first.build(RUSTFLAGS=f"-Cprofile-generate={tmp_path}/counts")
-    run(first.folder / "out/folkmoot")
-    profdata = runpy.run_path(ROOT / "scripts/dist")["llvm_profdata"]()
-    run(profdata, "merge", "--output", tmp_path / "profile", tmp_path / "counts")
-    hashes = first.build("--profile", tmp_path / "profile")
-
     second = Project(tmp_path / "a second/deeper")
-    assert second.build("--profile", first.folder / "out/folkmoot.profdata") == hashes
-    assert bytes(tmp_path) not in (second.folder / "out/folkmoot.debug").read_bytes()
 
-    assert second.build() != hashes, "the profile had no effect"
-    assert not (second.folder / "out/folkmoot.profdata").exists()
+    assert first.build() == second.build()
+    assert bytes(tmp_path) not in (second.folder / "out/folkmoot.debug").read_bytes()

@@ -369,10 +369,7 @@ pub fn run(config: Config, ready: impl FnOnce(&Server)) -> Result<(), RunError> 
             tracing::info!("closing etcd server");
             server.shutdown().map_err(RunError::Failed)?;
             tracing::info!("closed etcd server");
-            // An instrumented build, such as that of `scripts/dist`, writes its counts only at a normal exit.
-            if std::env::var_os("LLVM_PROFILE_FILE").is_none() {
-                signal.die();
-            }
+            signal.die();
             Ok(())
         }
     }

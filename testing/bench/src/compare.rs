@@ -229,7 +229,7 @@ impl Bench<'_> {
                 if setup == Setup::Secure { cluster.enable_auth().await? } else { Access::default() };
             Ok::<_, ServerError>((cluster, access))
         };
-        let (mut cluster, access) = match started.await {
+        let (cluster, access) = match started.await {
             Ok(started) => started,
             Err(error) => return self.problem(side, "start", &error),
         };
@@ -238,12 +238,6 @@ impl Bench<'_> {
                 Ok(values) => self.record(side, members, group, &values),
                 Err(error) => self.problem(side, &format!("{} on {members} member(s)", name(group)), &error),
             }
-        }
-        // The instrumented server of `scripts/dist` writes its counts only if it is not killed.
-        if side == Side::Folkmoot
-            && let Err(error) = cluster.stop().await
-        {
-            self.problem(side, "stop", &error);
         }
         drop(cluster);
         // Flush this cluster's dirty pages now, so that they do not slow down the next cluster.

@@ -110,12 +110,6 @@ pub async fn measure_each<S: ScenarioResults>(
             }
         }
         results.insert(side.name().to_lowercase(), serde_json::to_value(&result).map_err(text)?);
-        // The instrumented server of `scripts/dist` writes its counts only if it is not killed.
-        if side == Side::Folkmoot
-            && let Err(error) = cluster.stop().await
-        {
-            println!("  cannot stop the cluster: {error}");
-        }
         drop(cluster);
         rustix::fs::sync();
     }
