@@ -4,7 +4,7 @@
 FROM docker.io/library/rust:1-bookworm AS build
 WORKDIR /src
 COPY . .
-RUN scripts/setup python && make setup console \
+RUN scripts/setup python && make setup console RELEASE=1 \
     && scripts/dist --out /out/folkmoot \
     && scripts/release --binary /out/folkmoot --out /out root
 
