@@ -1,5 +1,6 @@
 //! Runs work on blocking threads, and abandons it if the client's call is cancelled.
 
+use std::any::Any;
 use std::ops::{Deref, DerefMut};
 use std::sync::{Arc, Weak};
 
@@ -46,6 +47,14 @@ pub async fn in_background<T: Send + 'static>(
     length: WorkLength,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> T {
+    let result = run_work(length, Box::new(move || Box::new(work()))).await;
+    *result.downcast().expect("the work returns a T")
+}
+
+type AnyResult = Box<dyn Any + Send>;
+
+/// The body of [`in_background`]. If it were generic, tokio's task code would be compiled again for each caller.
+async fn run_work(length: WorkLength, work: Box<dyn FnOnce() -> AnyResult + Send>) -> AnyResult {
     let permit = client::permit(length).await;
     // If the call builds a large response, the work keeps the call's turn for that, too.
     let response_turn = RequestContext::with(|call| call.turn.clone());
