@@ -46,7 +46,8 @@ def run_suites(suites, options):
         if not result.failure and not is_customised:
             durations.remember(suite, result)
 
-    run.build(selected)
+    if run.build(selected):
+        sys.exit("the build failed, so no suite has run")
     in_stages(selected, options.lanes, run_one)
 
     run.print_times()

@@ -164,6 +164,8 @@ def run_all(suites, variables, given_seed, lanes):
 
     run = Run(variables, TARGET / "nightly")
     notes = []
+    # One suite at a time, so that a broken download fails only the suites that need it.
+    failed_builds = {suite.name: run.build([suite]) for suite in suites}
 
     def run_one(suite):
         name = suite.name
@@ -173,7 +175,11 @@ def run_all(suites, variables, given_seed, lanes):
         print(f"nightly: {name}: starting seed={seed} limit={minutes}m log={run.logs / name}.log", flush=True)
 
         started_clean = is_clean_build and is_checked_out(commit)
-        result = run.suite(seeded, timeout=minutes * 60)
+        if result := failed_builds[name]:
+            run.results[name] = result
+            notes.append(f"{name}: its build failed, see the output above")
+        else:
+            result = run.suite(seeded, timeout=minutes * 60)
         if result.failure:
             notes.append(f"{name}: FAILED, to repeat it run: make test-nightly NAME={name} ARGS='--seed {seed}'")
 
@@ -183,7 +189,6 @@ def run_all(suites, variables, given_seed, lanes):
         if why_not:
             notes.append(f"{name}: NOT RECORDED, because {why_not}")
 
-    run.build(suites)
     in_lanes(suites, lanes, run_one)
 
     run.print_times()

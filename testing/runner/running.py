@@ -29,7 +29,10 @@ class Run:
         logs.mkdir(parents=True, exist_ok=True)
 
     def build(self, suites):
-        """Makes all that the suites need, so that no build replaces a file under a running test. Exits on failure."""
+        """Makes all that the suites need, so that no build replaces a file under a running test.
+
+        Returns the result of the build that failed, or None.
+        """
         for is_release, name in (False, "build"), (True, "release build"):
             needs = dict.fromkeys(need for suite in suites if suite.release == is_release for need in suite.needs)
             if not needs:
@@ -38,9 +41,13 @@ class Run:
             # A missing system package should show before the long compilations.
             targets = sorted(needs, key=lambda need: not need.startswith("setup"))
             command = ["make", "--no-print-directory", *targets, *(["RELEASE=1"] if is_release else [])]
-            self.results[name] = execute(command, self.environment)
-            if self.results[name].failure:
-                sys.exit(f"the {name} failed, so no suite has run")
+            result = execute(command, self.environment)
+            if result.failure:
+                return result
+
+            earlier = self.results.get(name, Result(0, 0, None))
+            self.results[name] = Result(earlier.seconds + result.seconds, earlier.cpu_seconds + result.cpu_seconds, None)
+        return None
 
     def suite(self, suite, arguments=(), timeout=None, is_live=False, is_idle=False):
         """Runs a suite. Unless its output is live, it goes to a log, which is printed at the end."""

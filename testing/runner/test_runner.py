@@ -17,7 +17,7 @@ from suites import ROOT, Suite
 RUNNER = [sys.executable, "testing/runner"]
 MAKEFILE = """
 pipe:
-\tmkfifo target/pipe
+\ttest -p target/pipe || mkfifo target/pipe
 binary:
 \techo "$(RELEASE)" > target/binary
 broken:
@@ -130,6 +130,12 @@ class InRepository(unittest.TestCase):
         self.assertIn("make test-nightly NAME=fails ARGS='--seed 7'", result.stdout)
         self.assertTrue(self.recorded("fails").is_failing())
         self.assertEqual(self.recorded("fails").last_green, "never")
+        self.assertTrue(self.recorded("passes").last_green.startswith(self.commit))
+
+    def test_a_failed_build_is_recorded_and_does_not_stop_other_nightly_suites(self):
+        self.assertEqual(self.nightly("unbuilt passes").returncode, 1)
+
+        self.assertTrue(self.recorded("unbuilt").is_failing())
         self.assertTrue(self.recorded("passes").last_green.startswith(self.commit))
 
     def test_a_later_run_reports_a_suite_that_still_fails(self):
