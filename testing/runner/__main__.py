@@ -69,6 +69,8 @@ def run_nightly(suites, options):
         selected = definitions.select(with_limit, options.names.split(), "nightly suite")
     else:
         selected = nightly.oldest(scheduled, nightly.read(), options.minutes, options.lanes)
+    if not selected:
+        sys.exit("no suite is selected: give a NAME, or more --minutes")
 
     if nightly.run_all(selected, nightly.environment(forms), options.seed, options.lanes):
         sys.exit(1)

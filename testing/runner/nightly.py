@@ -140,14 +140,14 @@ def environment(all_suites):
 def oldest(suites, histories, minutes, lanes=1):
     """Returns the suites with the oldest results that are expected to fit into the time.
 
-    The first one always runs, so that a long suite isn't left out forever. A failed run counts as a run, so that a
-    broken suite doesn't take the others' time.
+    A suite that needs more than the whole time only runs by name. A failed run counts as a run, so that a broken suite
+    doesn't take the others' time.
     """
     selected = []
     for suite in sorted(suites, key=lambda suite: histories[suite.name].field("started")):
-        expected = histories[suite.name].expected_minutes(suite.minutes)
+        expected = min(histories[suite.name].expected_minutes(suite.minutes), suite.minutes)
         share = expected if suite.alone else expected / lanes
-        if not selected or share <= minutes:
+        if share <= minutes:
             selected.append(suite)
             minutes -= share
     return selected

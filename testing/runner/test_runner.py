@@ -227,16 +227,16 @@ class Selection(unittest.TestCase):
 
     def test_the_oldest_suites_that_fit_run_first(self):
         names = self.selected(
-            10,
-            newest="2026-03-01 10:00, passed, 20 min, seed 1",
+            40,
+            newest="2026-03-01 10:00, passed, 5 min, seed 1",
             too_long="2026-02-01 10:00, passed, 40 min, seed 1",
-            old="2026-01-01 10:00, passed, 25 min, seed 1",
+            old="2026-01-01 10:00, passed, 15 min, seed 1",
             new="never",
         )
         self.assertEqual(names, ["new", "old", "newest"])
 
-    def test_a_suite_longer_than_the_hour_runs_when_it_is_the_oldest(self):
-        self.assertEqual(self.selected(120, long="never", short="2026-01-01 10:00, passed, 1 min, seed 1"), ["long"])
+    def test_a_suite_longer_than_the_hour_is_left_out(self):
+        self.assertEqual(self.selected(120, long="never", short="2026-01-01 10:00, passed, 1 min, seed 1"), ["short"])
 
     def test_a_broken_suite_does_not_take_the_time_of_the_others(self):
         broken = "2026-03-01 10:00, **FAILED** on 0123abcd, 90 min, seed 1"
