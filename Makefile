@@ -23,7 +23,7 @@ PIP_INSTALL := pip install --quiet --disable-pip-version-check
 # RELEASE=1 selects the build that ships, for any target.
 PROFILE := $(if $(filter 1,$(RELEASE)),release,dev)
 BIN := $(TARGET)/$(PROFILE:dev=debug)
-FOLKMOOT := $(BIN)/folkmoot
+FOLKMOOT ?= $(BIN)/folkmoot
 CARGO_BUILD = $(CARGO) build --profile $(PROFILE) --locked
 
 # All builds select the same packages, and then the targets in them. Cargo compiles a crate again for each set of
@@ -51,10 +51,10 @@ cluster: build ### start three members on this machine (MEMBERS=5 for five)
 RUN_SUITES = $(PYTHON) testing/runner run $(TIMEOUT:%=--timeout %) $(LANES:%=--lanes %)
 
 test: setup-python ### test the server, the SDKs for Rust, Python, Node and Go, and the main examples
-	@$(RUN_SUITES) --tier 1
+	@$(RUN_SUITES) --names '$(NAME)' --tier 1
 
 test-all: setup-python ### also test the JVM, Ruby, the console, operations and chaos, and run the lints
-	@$(RUN_SUITES) --tier 1 2
+	@$(RUN_SUITES) --names '$(NAME)' --tier 1 2
 
 test-nightly: setup-python ### run the long suites with fresh seeds, for an hour or by NAME (see testing/nightly.md)
 	@$(PYTHON) testing/runner nightly --names '$(NAME)' $(LANES:%=--lanes %) $(ARGS)

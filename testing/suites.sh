@@ -36,6 +36,9 @@ JAVA_FLAGS='-XX:TieredStopAtLevel=1 -XX:+UseSerialGC'
 DIFFERENTIAL_CONTROLS='binary_id(folkmoot-differential::against_etcd)'
 LARGE_TESTS='(test(with_ten_thousand_waiters) | test(one_report_after_a_long_outage))'
 
+# Rounds up, so that a small number of seeds leaves no profile without one.
+divide() { echo $((($1 + $2 - 1) / $2)); }
+
 newest_etcd() { scripts/setup which-etcd; }
 packaged_etcd() { scripts/setup which-etcd packaged; }
 
@@ -81,9 +84,9 @@ recipes_nightly() { recipes_python -m pytest -v -s -m nightly "$@"; }
 differential() {
   local diff=("$BIN/folkmoot-differential" diff --start "$START" --folkmoot "$FOLKMOOT" "$@")
   "${diff[@]}" --seeds "$SEEDS" --etcd "$(newest_etcd)"
-  "${diff[@]}" --seeds $((SEEDS / 3)) --etcd "$(newest_etcd)" --profile auth
-  "${diff[@]}" --seeds $((SEEDS / 3)) --etcd "$(newest_etcd)" --profile gateway
-  "${diff[@]}" --seeds $((SEEDS / 3)) --etcd "$(packaged_etcd)"
+  "${diff[@]}" --seeds $(divide "$SEEDS" 3) --etcd "$(newest_etcd)" --profile auth
+  "${diff[@]}" --seeds $(divide "$SEEDS" 3) --etcd "$(newest_etcd)" --profile gateway
+  "${diff[@]}" --seeds $(divide "$SEEDS" 3) --etcd "$(packaged_etcd)"
 }
 
 # Injects ROUNDS rounds of faults into a cluster of each of the SIZES.

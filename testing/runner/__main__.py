@@ -29,7 +29,22 @@ def print_list(suites):
     print("Run one or more with `make suite NAME=chaos ROUNDS=5`. Those with + have a nightly form too: add NIGHTLY=1.")
 
 
+def arguments_for(selected):
+    """Returns the words of ARGS. Exits if a suite would ignore them."""
+    try:
+        arguments = shlex.split(os.environ.get("ARGS", ""))
+    except ValueError as error:
+        sys.exit(f"cannot split ARGS into words, quote it as for a shell: {error}")
+
+    for suite in selected:
+        if arguments and "$@" not in suite.command:
+            sys.exit(f"this suite takes no ARGS, `make suite` lists its variables name={suite.name}")
+    return arguments
+
+
 def run_suites(suites, options):
+    if options.tier and options.names:
+        sys.exit("a tier runs all of its suites: to select some, use `make suite NAME=...`")
     names = [suite.name for suite in suites.values() if suite.tier in options.tier] + options.names.split()
     if not names:
         return print_list(suites)
@@ -37,7 +52,7 @@ def run_suites(suites, options):
     if options.nightly:
         selected = [suite.nightly_form() for suite in selected]
 
-    arguments = shlex.split(os.environ.get("ARGS", ""))
+    arguments = arguments_for(selected)
     run = Run(os.environ, durations.LOGS)
 
     def run_one(suite, is_idle=False):

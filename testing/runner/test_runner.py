@@ -87,6 +87,11 @@ class InRepository(unittest.TestCase):
         self.assertIn("<small>", self.suite("prints").stdout)
         self.assertIn("<large><-k><a or b>", self.suite("prints", SIZE="large", ARGS="-k 'a or b'").stdout)
 
+    def test_a_selection_that_would_be_ignored_is_refused(self):
+        self.assertIn("takes no ARGS", self.suite("prints ships", ARGS="-k a").stderr)
+        self.assertIn("cannot split ARGS", self.suite("prints", ARGS="it's").stderr)
+        self.assertIn("make suite", self.suite("prints", "--tier", "1").stderr)
+
     def test_an_unknown_name_suggests_a_similar_one(self):
         self.assertIn("try prints", self.suite("pritns").stderr)
 
