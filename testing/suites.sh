@@ -32,6 +32,12 @@ export COMPAT_CACHE=${COMPAT_CACHE:-$TARGET/compat}
 WORKSPACE=(--locked --workspace --exclude folkmoot-proto-gen --exclude folkmoot-bindgen)
 JAVA_FLAGS='-XX:TieredStopAtLevel=1 -XX:+UseSerialGC'
 
+# The Rust tests of the second tier: those of the test tools themselves, and those that take a minute on two cores.
+SLOW_UNIT_TESTS='(package(/^folkmoot-(bench|chaos|checkers|sim)$/) | binary(server) & test(/^space::/)
+  | test(/token_that_has_ended_never_works_again|every_prefix_selects_the_command|the_page_of_a_command_only_refers/)
+  | test(a_user_within_an_equal_share_loses_nothing))'
+SLOW_DEADLINE_TESTS='test(/sequences_of_recoveries|a_tenth_of_many_readers|full_disk::the_documented_steps/)'
+
 # Filters for the Rust tests that only run nightly.
 DIFFERENTIAL_CONTROLS='binary_id(folkmoot-differential::against_etcd)'
 LARGE_TESTS='(test(with_ten_thousand_waiters) | test(one_report_after_a_long_outage))'
@@ -53,6 +59,9 @@ without_cgo() { CGO_ENABLED=0 GOFLAGS='-trimpath -buildvcs=false' "$@"; }
 
 cargo_test() { cargo test --profile $PROFILE "${WORKSPACE[@]}" "$@"; }
 nextest() { with_binary "$(scripts/setup which-nextest)" nextest run --cargo-profile $PROFILE "${WORKSPACE[@]}" "$@"; }
+# Both take a filter, and then arguments for nextest. .config/nextest.toml says which tests have a deadline.
+unit_tests() { nextest --profile deadlines --ignore-default-filter -E "$1 - (default() | $DIFFERENTIAL_CONTROLS)" "${@:2}"; }
+deadline_tests() { nextest --profile deadlines -E "$1 - $LARGE_TESTS" "${@:2}"; }
 # Go's cache of test results doesn't notice a new server, hence -count.
 go_test() { with_binary go test -C sdk-go -vet=off -count=1 "$@"; }
 maven_test() { with_binary with_library with_maven mvn --batch-mode --no-transfer-progress "$@" surefire:test; }
