@@ -1,6 +1,6 @@
 # Rules for the Go SDK. The Makefile at the root includes this file.
 
-.PHONY: go-dev go-race-dev
+.PHONY: go-dev go-race-dev go-modules
 
 GO_BIN := $(abspath $(TARGET))/go/bin
 # All Go programs of the tests have these flags, so gRPC and etcd's client are compiled once.
@@ -13,3 +13,8 @@ go-dev: setup-go
 
 go-race-dev: setup-go
 	go list -C sdk-go -race -test -deps -export ./... >/dev/null
+
+# The linters run at the lowest priority, where a download can time out. They report what `tidy` finds.
+go-modules: setup-go
+	go -C scripts/staticcheck mod download
+	go -C sdk-go mod tidy -diff >/dev/null || true
