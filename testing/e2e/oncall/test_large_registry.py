@@ -130,6 +130,15 @@ def check_lists(site, services, record, steady_seconds):
         time.sleep(0.2)
         return re.search(r'(?m)^folkmoot_problems\{kind="damaged-record".* 1$', member.request("/metrics").decode())
 
+    def in_console():
+        return kinds(console(member.url, "problems/list", prefix="")["problems"])
+
+    def is_console_loaded():
+        found = in_console()
+        # The console reports `unchecked` until its first read of the registry has ended.
+        assert found in (expected, {("unchecked", "")})
+        return found == expected
+
     with registry.changing():
         with measured("registry list", member):
             listed = store.read("registry", "list")
@@ -138,9 +147,10 @@ def check_lists(site, services, record, steady_seconds):
             assert kinds(store.problems()) == expected
         with measured("problems of one service", member):
             assert kinds(store.problems("default/z")) == expected
-        for label in "first", "second":
-            with measured(f"problems in the console, {label} view", member):
-                assert kinds(console(member.url, "problems/list", prefix="")["problems"]) == expected
+        with measured("problems in the console, first view", member):
+            until(is_console_loaded, LOAD_SECONDS_MAX)
+        with measured("problems in the console, second view", member):
+            assert in_console() == expected
         with measured("further wait for the metric", member):
             until(metric, LOAD_SECONDS_MAX)
         with measured("changes and the leader's survey alone", member):
