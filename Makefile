@@ -23,7 +23,8 @@ PIP_INSTALL := pip install --quiet --disable-pip-version-check
 # RELEASE=1 selects the build that ships, for any target.
 PROFILE := $(if $(filter 1,$(RELEASE)),release,dev)
 BIN := $(TARGET)/$(PROFILE:dev=debug)
-FOLKMOOT ?= $(BIN)/folkmoot
+# The server that the tests use.
+FOLKMOOT := $(or $(FOLKMOOT),$(BIN)/folkmoot)
 CARGO_BUILD = $(CARGO) build --profile $(PROFILE) --locked
 
 # All builds select the same packages, and then the targets in them. Cargo compiles a crate again for each set of
@@ -41,10 +42,10 @@ TIER :=
 ##@ Folkmoot
 
 run: build ### start a member on 127.0.0.1:2379 with its console, and an agent (RELEASE=1 for the optimised build)
-	$(FOLKMOOT) dev $(ARGS)
+	$(BIN)/folkmoot dev $(ARGS)
 
 cluster: build ### start three members on this machine (MEMBERS=5 for five)
-	scripts/cluster $(FOLKMOOT) $(MEMBERS)
+	scripts/cluster $(BIN)/folkmoot $(MEMBERS)
 
 # testing/suites.toml defines the suites, and the runner makes the targets that they need. TIMEOUT limits each suite, in
 # seconds, and LANES is how many run at a time.
@@ -107,7 +108,7 @@ setup-etcd: setup-go
 # ROCKSDB=no needs no C++ compiler, and makes the B-tree the default engine. A release build selects only the server, so
 # that it gets none of the features that the tests enable.
 build: setup console ## build the server and its command line
-	@test -x $(FOLKMOOT) || echo 'building folkmoot for the first time; README.md says how long that takes'
+	@test -x $(BIN)/folkmoot || echo 'building folkmoot for the first time; README.md says how long that takes'
 ifeq ($(ROCKSDB),no)
 	$(CARGO_BUILD) -p folkmoot --no-default-features --features s3
 else ifeq ($(PROFILE),release)
