@@ -174,8 +174,8 @@ impl Auth {
     /// disabled.
     ///
     /// # Errors
-    /// `UserEmpty` without credentials; `AuthOldRevision` if the login is no longer valid; `UserNotFound` if the caller
-    /// of an administrative call does not exist; otherwise `PermissionDenied`.
+    /// `UserEmpty` without credentials; `AuthOldRevision` if the login is no longer valid, or its user was deleted;
+    /// `UserNotFound` if the certificate of an administrative call names no user; otherwise `PermissionDenied`.
     pub fn check(&self, caller: &Caller, call: &Call<'_>) -> Result<(), Error> {
         // Pretend that every lease has the empty key attached. No permission covers that key, so a call that concerns a
         // lease needs the role `root` here.
@@ -209,14 +209,20 @@ impl Auth {
         need: &Requirement<'_>,
         lease_key_from: &LeaseKeyFrom<'_>,
     ) -> Result<(), Error> {
-        let Some(account) = self.accounts.get(&identity.name) else {
+        let account = self.accounts.get(&identity.name);
+        // A missing user may have been deleted by any change since the login. The caller must learn that its login has
+        // ended, because it may have another credential by now.
+        let valid_since = account.map_or(self.revision, |account| self.logins_valid_since(&account.user));
+        if identity.revision < valid_since {
+            return Err(Error::AuthOldRevision);
+        }
+
+        let Some(account) = account else {
             let is_administrative =
                 matches!(need, Requirement::Root | Requirement::BeUser(_) | Requirement::HaveRole(_));
             return Err(if is_administrative { Error::UserNotFound } else { Error::PermissionDenied });
         };
-        if identity.revision < self.logins_valid_since(&account.user) {
-            return Err(Error::AuthOldRevision);
-        }
+
         let user = &account.user;
         let access = &account.access;
         let is_met = access.root
@@ -349,6 +355,7 @@ mod tests {
             (Call::RoleGet("r"), ok, Error::UserNotFound),
             (Call::RoleGet("root"), denied, Error::UserNotFound),
         ];
+        let deleted = auth.after(&Change::DeleteUser { name: "ann".into() }).unwrap();
         let off = Auth { enabled: false, ..auth.clone() };
         for (call, by_ann, by_unknown) in cases {
             let check = |caller: &Caller| auth.check_with_leases(caller, &call, &attached);
@@ -358,6 +365,7 @@ mod tests {
             assert_eq!(check(&Caller::Member), Ok(()), "{call:?}");
             assert_eq!(check(&Caller::Anonymous), Err(Error::UserEmpty), "{call:?}");
             assert_eq!(off.check(&Caller::Anonymous, &call), Ok(()), "{call:?}");
+            assert_eq!(deleted.check(&by(&auth, "ann"), &call), Err(Error::AuthOldRevision), "{call:?}");
         }
         assert_eq!(auth.check(&Caller::Anonymous, &Call::Authenticate), Ok(()));
     }
@@ -393,7 +401,6 @@ mod tests {
         assert!(later.is_valid_login("ann", auth.revision()));
         let changed = Change::ChangePassword { name: "ann".into(), password: None };
         let deleted = later.after(&Change::DeleteUser { name: "ann".into() }).unwrap();
-        assert_eq!(check(&deleted, Call::Put(&put("c"))), Err(Error::PermissionDenied));
         let again = Change::AddUser { name: "ann".into(), password: None, no_password: true };
         let disabled = later.after(&Change::Disable).unwrap();
         let ended = [

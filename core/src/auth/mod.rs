@@ -15,7 +15,7 @@
 //! # Differences from etcd
 //! - A login stays valid while unrelated users, roles and permissions change. In etcd, any change invalidates all JSON
 //!   Web Tokens and fails reads in progress. Here the newest permissions always apply, so no call has to fail.
-//! - An existing login becomes invalid when the user's password changes, or when the user is deleted and created again.
+//! - An existing login becomes invalid when the user's password changes, or when the user is deleted.
 //!   This applies to every call, including those that need the role `root`.
 //! - Even calls that are open to every user are rejected if the calling user does not exist, for example when a client
 //!   certificate names an unknown user.

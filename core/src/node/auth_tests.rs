@@ -168,7 +168,7 @@ fn a_login_is_invalid_after_its_user_is_recreated() {
     let reader = cluster.hosts[0].node().auth();
     let changes = cluster.hosts[0].auth_changes;
     result(&mut cluster, 0, delete_user("ann").by(root.clone())).unwrap();
-    assert_eq!(result(&mut cluster, 0, put("a", 0).by(ann.clone())), Err(Error::PermissionDenied));
+    assert_eq!(result(&mut cluster, 0, put("a", 0).by(ann.clone())), Err(Error::AuthOldRevision));
     result(&mut cluster, 0, add_user("ann").by(root.clone())).unwrap();
     result(&mut cluster, 0, grant("ann", "r").by(root.clone())).unwrap();
     assert_eq!(result(&mut cluster, 0, put("a", 0).by(ann)), Err(Error::AuthOldRevision));
