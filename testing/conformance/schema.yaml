@@ -150,6 +150,7 @@ properties:
   members: {enum: [1, 3, 5]}
   tls: {type: boolean}
   fast_elections: {type: boolean}
+  needs_folkmoot: {type: boolean}
   leaves_leases: {type: boolean}
   unsolved: {type: string, minLength: 10}
   fails_at: {type: string, pattern: '^(start|end|[0-9]+(\.[0-9]+)*)$'}

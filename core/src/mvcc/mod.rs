@@ -68,7 +68,7 @@ pub use response::{LazyDeleteRange, LazyResponse, LazyTxn};
 pub use space::{SpaceSurvey, Turnover, Writer};
 pub use store::{Options, Store, StoreCounts};
 pub use txn::Txn;
-pub use versions::{KeyVersion, RevisionAt};
+pub use versions::{Bookmark, KeyVersion, RevisionAt};
 
 #[cfg(test)]
 mod tests;

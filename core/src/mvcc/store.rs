@@ -18,7 +18,7 @@ use super::reader::Reader;
 use super::space::TurnoverCounter;
 use super::txn::Txn;
 use super::values::Values;
-use super::versions::Clock;
+use super::versions::{Bookmark, Clock};
 use crate::env::{Engine, EngineError, WriteBatch};
 use crate::error::{Error, Failure, Fatal};
 use crate::event::EventBatch;
@@ -139,6 +139,8 @@ pub(super) struct Shared {
     pub page_counts: Mutex<PageCounts>,
     pub engine: Arc<dyn Engine>,
     pub state: RwLock<State>,
+    /// The newest write. It has its own lock, so that watch responses never wait for a command.
+    pub bookmark: Mutex<Bookmark>,
     pub turnover: TurnoverCounter,
 }
 
@@ -175,6 +177,7 @@ impl Store {
             true => tree.iter().map(|live| live.mod_main).max().unwrap_or(1),
             false => revision,
         };
+        let bookmark = Bookmark::load(engine.as_ref(), revision)?;
         let state = State {
             tree,
             revision,
@@ -188,7 +191,7 @@ impl Store {
             epoch: 0,
             key_bytes,
             ages,
-            clock: Clock::load(engine.as_ref(), revision)?,
+            clock: Clock::load(engine.as_ref(), bookmark.time_ms)?,
             quotas: Mutex::default(),
             operations: StoreCounts::default(),
         };
@@ -196,6 +199,7 @@ impl Store {
             page_counts: Mutex::default(),
             engine,
             state: RwLock::new(state),
+            bookmark: Mutex::new(bookmark),
             turnover: TurnoverCounter::default(),
         });
         Ok(Self {
@@ -227,9 +231,11 @@ impl Store {
     pub fn reopen(&mut self, revision: i64, compact_revision: i64, options: Options) -> Result<(), Fatal> {
         let Loaded { tree, key_bytes, ages } = load(self.engine(), revision, compact_revision)?;
         let previous_compact_revision = gc::load_previous(self.engine(), compact_revision)?;
-        let clock = Clock::load(self.engine(), revision)?;
+        let bookmark = Bookmark::load(self.engine(), revision)?;
+        let clock = Clock::load(self.engine(), bookmark.time_ms)?;
         self.compaction_unrecorded = false;
         let mut state = self.shared.state.write();
+        *self.shared.bookmark.lock() = bookmark;
         let epoch = state.epoch + 1;
         let operations = state.operations;
         *state = State {

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use parking_lot::RwLockWriteGuard;
+use parking_lot::{Mutex, RwLockWriteGuard};
 
 use super::compare::{self, branch};
 use super::content::Content;
@@ -18,6 +18,7 @@ use super::response::{LazyDeleteRange, LazyTxn, PickedDeletion, PickedOp, Picked
 use super::rows::{self, Version};
 use super::space::{TurnoverCounter, version_bytes};
 use super::store::{Miss, State, Store};
+use super::versions::Bookmark;
 use super::work::Allowance;
 use crate::env::{Engine, WriteBatch};
 use crate::error::{Error, Failure};
@@ -49,6 +50,7 @@ pub struct Txn<'a> {
     /// Size of the versions that it has replaced or deleted.
     replaced_bytes: u64,
     turnover: &'a TurnoverCounter,
+    bookmark: &'a Mutex<Bookmark>,
 }
 
 impl Drop for Txn<'_> {
@@ -74,6 +76,7 @@ impl<'a> Txn<'a> {
             written_bytes: 0,
             replaced_bytes: 0,
             turnover: &shared.turnover,
+            bookmark: &shared.bookmark,
         }
     }
 
@@ -277,6 +280,7 @@ impl<'a> Txn<'a> {
         }
         self.state.revision += 1;
         let revision = self.state.revision;
+        *self.bookmark.lock() = Bookmark::new(revision, self.stamp);
         if let Some(stamp) = self.stamp {
             self.state.clock.observe(revision, stamp.time_ms);
             self.turnover.add(stamp, self.written_bytes, self.replaced_bytes);

@@ -47,6 +47,26 @@ pub enum RevisionAt {
     },
 }
 
+/// Identifies a write. A store that was rolled back reaches the same revision again, but at another time.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Bookmark {
+    /// Main revision of the write.
+    pub revision: i64,
+    /// Its time in milliseconds since 1970, or 0 if that is unknown.
+    pub time_ms: u64,
+}
+
+impl Bookmark {
+    pub(super) fn new(revision: i64, stamp: Option<&Stamp>) -> Self {
+        Self { revision, time_ms: stamp.map_or(0, |stamp| stamp.time_ms) }
+    }
+
+    pub(super) fn load(engine: &dyn Engine, revision: i64) -> Result<Self, Fatal> {
+        let stamp = rows::load_stamp(engine, Revision::start_of(revision))?;
+        Ok(Self::new(revision, stamp.as_ref()))
+    }
+}
+
 /// Finds the places where times decrease. They are stored as the leader read them: if they were forced to increase, one
 /// wrong clock would spoil all later ones.
 #[derive(Default)]
@@ -65,7 +85,7 @@ struct ClockStep {
 }
 
 impl Clock {
-    pub fn load(engine: &dyn Engine, revision: i64) -> Result<Self, Fatal> {
+    pub fn load(engine: &dyn Engine, last_ms: u64) -> Result<Self, Fatal> {
         let step = match engine.get(Family::Meta, CLOCK_STEP)? {
             None => None,
             Some(mut row) if row.len() == 16 => {
@@ -73,8 +93,6 @@ impl Clock {
             }
             Some(_) => return Err(Fatal::Damaged("record of a clock step cannot be decoded".into())),
         };
-        let last_ms =
-            rows::load_stamp(engine, Revision::start_of(revision))?.map_or(0, |stamp| stamp.time_ms);
         Ok(Self { last_ms, step, is_unrecorded: false })
     }
 
@@ -209,6 +227,24 @@ impl Reader {
         };
         let is_valid = (self.epoch(), self.compact_revision()) == (epoch, compacted);
         if is_valid { Ok(found) } else { Err(Error::Timeout.into()) }
+    }
+
+    /// Returns the bookmark of the newest write. Does not wait for a command that is being applied.
+    pub fn bookmark(&self) -> Bookmark {
+        *self.shared.bookmark.lock()
+    }
+
+    /// Returns whether the history lacks this write: it ends earlier, or has another write at that revision. A write
+    /// that is compacted or has no time can't be compared, and does not count as lost.
+    ///
+    /// # Errors
+    /// `Timeout` while a snapshot replaces the rows.
+    pub fn has_lost(&self, bookmark: Bookmark) -> Result<bool, Failure> {
+        if self.state()?.revision < bookmark.revision {
+            return Ok(true);
+        }
+        let stamp = self.stamp(Revision::start_of(bookmark.revision))?;
+        Ok(bookmark.time_ms != 0 && stamp.is_some_and(|stamp| stamp.time_ms != bookmark.time_ms))
     }
 
     pub(super) fn stamp(&self, revision: Revision) -> Result<Option<Stamp>, Failure> {

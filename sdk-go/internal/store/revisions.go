@@ -80,10 +80,24 @@ func (s *Store) checkHeader(header *pb.ResponseHeader, before mark, level consis
 		return nil
 	}
 
-	seen.endEpoch(reset)
-	seen.epoch, seen.endEpoch = context.WithCancelCause(s.ctx)
-	seen.revision = header.Revision
+	s.startEpoch(reset, header.Revision)
+	return copyOf(reset)
+}
+
+// rolledBack records a member's report that the store has lost a write from epoch.
+func (s *Store) rolledBack(epoch context.Context, reason string) {
+	s.seen.mu.Lock()
+	defer s.seen.mu.Unlock()
+	if epoch == s.seen.epoch {
+		s.startEpoch(Errorf(ClusterReset, "%s", reason), 0)
+	}
+}
+
+// startEpoch ends all sessions and watches. The caller holds the tracker's mutex.
+func (s *Store) startEpoch(reset *Error, revision int64) {
+	s.seen.endEpoch(reset)
+	s.seen.epoch, s.seen.endEpoch = context.WithCancelCause(s.ctx)
+	s.seen.revision = revision
 	// A slow log handler must not delay the loss of the sessions.
 	s.Go(func(context.Context) { s.Logger().Warn("all sessions and watches are lost: " + reset.Message) })
-	return copyOf(reset)
 }

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/metadata"
 )
 
 const (
@@ -20,6 +21,8 @@ type streamKind struct {
 	method   string
 	isBound  bool
 	bytesMax int
+	// headers holds further names and values, in pairs.
+	headers []string
 }
 
 // stream is a bidirectional call at one member. No method blocks, so its owner can keep deadlines.
@@ -90,7 +93,8 @@ func (st *stream[Response]) run(s *Store, kind streamKind) *failure {
 	defer channel.release()
 
 	description := &grpc.StreamDesc{ClientStreams: true, ServerStreams: true}
-	opened, err := channel.NewStream(outgoing(st.ctx, call{}, st.token), description, kind.method, options...)
+	ctx := metadata.AppendToOutgoingContext(outgoing(st.ctx, call{}, st.token), kind.headers...)
+	opened, err := channel.NewStream(ctx, description, kind.method, options...)
 	if err != nil {
 		return classify(err, false, st.member.name)
 	}

@@ -46,6 +46,7 @@ type watchGroup struct {
 	backoff   Backoff
 	connectAt time.Time
 	retries   RetryLog
+	bookmark  bookmark
 	// watchStream is nil between connections.
 	*watchStream
 }
@@ -181,6 +182,7 @@ func (g *watchGroup) connect(ctx context.Context) {
 	}
 
 	kind := streamKind{method: pb.Watch_Watch_FullMethodName, bytesMax: max(g.store.ViewBytesMax(), viewBytesDefault)}
+	kind.headers = g.bookmark.header()
 	opened := openStream[pb.WatchResponse](ctx, g.store, m, kind)
 	g.watchStream = &watchStream{stream: opened, byID: map[int64]*servedWatch{}}
 	g.store.Go(func(context.Context) { g.store.requestProgress(opened) })
@@ -266,6 +268,12 @@ func (g *watchGroup) withdraw(watch *servedWatch) {
 }
 
 func (g *watchGroup) onEnd(failed *failure) {
+	if failed.isRollback() {
+		g.store.rolledBack(g.epoch, failed.err.Message)
+		g.disconnect()
+		return
+	}
+
 	// Another member, a renewed certificate or less load can mend the other failures.
 	mayPass := failed.fault.isUnavailability() || failed.fault == badCertificate || IsOutage(failed.err)
 	if mayPass || failed.status == codes.Unknown {
@@ -285,6 +293,7 @@ func (g *watchGroup) onResponse(response *pb.WatchResponse) {
 	if g.store.checkHeader(response.Header, mark{epoch: g.epoch}, level) != nil {
 		return
 	}
+	g.bookmark.update(response)
 
 	id := response.WatchId
 	if response.Created && id < 0 && len(g.unconfirmed) > 0 {

@@ -1,7 +1,5 @@
 //! Tracks the cluster id and highest revision that this client has seen, to detect stale reads and resets. A reset
-//! means that the store was replaced or restored from a backup.
-
-use std::fmt;
+//! means that the store was replaced, restored from a backup or rolled back.
 
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -50,30 +48,19 @@ struct State {
     revision: i64,
 }
 
-/// State of the store before and after a reset.
-#[derive(Debug)]
-struct Reset {
-    before: State,
-    after: State,
-}
-
-impl fmt::Display for Reset {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { before, after } = self;
-        if before.cluster_id != after.cluster_id {
-            write!(
-                f,
-                "cluster id changed: the store was replaced, or the endpoints belong to two clusters \
-                 cluster_id={:x} before={:x}",
-                after.cluster_id, before.cluster_id
-            )
-        } else {
-            write!(
-                f,
-                "revision went backwards: the store was restored from a backup revision={} before={}",
-                after.revision, before.revision
-            )
-        }
+/// Describes a reset by the state of the store before and after it.
+fn describe_reset(before: State, after: State) -> String {
+    if before.cluster_id != after.cluster_id {
+        format!(
+            "cluster id changed: the store was replaced, or the endpoints belong to two clusters \
+             cluster_id={:x} before={:x}",
+            after.cluster_id, before.cluster_id
+        )
+    } else {
+        format!(
+            "revision went backwards: the store was restored from a backup revision={} before={}",
+            after.revision, before.revision
+        )
     }
 }
 
@@ -81,7 +68,7 @@ impl fmt::Display for Reset {
 #[derive(Debug)]
 pub(crate) struct RevisionTracker {
     state: Mutex<State>,
-    last_reset: Mutex<Option<Reset>>,
+    last_reset: Mutex<Option<String>>,
     /// Number of resets.
     epoch: watch::Sender<u64>,
 }
@@ -128,11 +115,8 @@ impl RevisionTracker {
             if is_same_epoch {
                 let after = State { cluster_id: header.cluster_id, revision: header.revision };
                 let before = State { revision: state.revision.max(mark.revision), ..*state };
-                let reset = Reset { before, after };
-                tracing::warn!("all sessions and watches are lost: {reset}");
-                *self.last_reset.lock() = Some(reset);
                 *state = after;
-                self.epoch.send_replace(epoch + 1);
+                self.start_epoch(describe_reset(before, after));
             }
             return Freshness::Reset;
         }
@@ -147,6 +131,24 @@ impl RevisionTracker {
         Freshness::Fresh
     }
 
+    /// Records a member's report that the store has lost a write from the epoch of `mark`. Further reports about that
+    /// epoch describe the same reset.
+    pub fn rolled_back(&self, mark: Mark, reason: &str) {
+        let mut state = self.state.lock();
+        let epoch = *self.epoch.borrow();
+        if mark.epoch == epoch {
+            state.revision = 0;
+            self.start_epoch(reason.to_owned());
+        }
+    }
+
+    /// Announces a reset. The caller holds the lock of the state.
+    fn start_epoch(&self, reason: String) {
+        tracing::warn!("all sessions and watches are lost: {reason}");
+        *self.last_reset.lock() = Some(reason);
+        self.epoch.send_modify(|epoch| *epoch += 1);
+    }
+
     /// Returns the cluster id, or 0 before the first response.
     pub fn cluster_id(&self) -> u64 {
         self.state.lock().cluster_id
@@ -155,7 +157,7 @@ impl RevisionTracker {
     /// Returns the description of the last reset, for errors.
     pub fn last_reset(&self) -> String {
         match &*self.last_reset.lock() {
-            Some(reset) => reset.to_string(),
+            Some(reset) => reset.clone(),
             None => "the store was replaced or restored".into(),
         }
     }
@@ -207,6 +209,20 @@ mod tests {
             seen.check_header(&header(1, 4), seen.mark(), Consistency::Linearizable),
             Freshness::Fresh
         );
+    }
+
+    #[test]
+    fn c_5_a_rollback_that_several_streams_report_counts_as_one_reset() {
+        let seen = RevisionTracker::default();
+        seen.check_header(&header(1, 10), seen.mark(), Consistency::Linearizable);
+        let before = seen.mark();
+
+        seen.rolled_back(before, "first stream");
+        seen.rolled_back(before, "second stream");
+        seen.check_header(&header(1, 3), seen.mark(), Consistency::Linearizable);
+
+        assert_eq!(*seen.epochs().borrow(), 1);
+        assert_eq!(seen.last_reset(), "first stream");
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! Multiplexes watches onto gRPC streams. A stream carries up to 200 watches, and ends when it has none.
 
+mod bookmark;
 mod cursor;
 mod progress;
 pub(crate) mod queue;

@@ -17,6 +17,7 @@ use folkmoot_proto::etcdserverpb::watch_request::RequestUnion;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
+use super::bookmark::Bookmark;
 use super::{Command, Entry, Hub, progress};
 use crate::backoff::Backoff;
 use crate::error::{Error, ErrorKind};
@@ -89,6 +90,7 @@ struct Stream {
     out: Option<mpsc::UnboundedSender<pb::WatchRequest>>,
     /// Token that the stream was opened with.
     token: UsedToken,
+    bookmark: Bookmark,
     backoff: Backoff,
     /// Index of the member whose stream has just failed. The next connection prefers another one.
     avoid: Option<usize>,
@@ -120,6 +122,7 @@ pub(crate) async fn run(
         next_wire_id: 1,
         out: None,
         token: None,
+        bookmark: Bookmark::default(),
         backoff: Backoff::default(),
         avoid: None,
         member: 0,
@@ -197,7 +200,8 @@ impl Stream {
         });
         let mut client = WatchClient::new(link.channel.clone()).max_decoding_message_size(usize::MAX);
         self.token = connections.current_token();
-        let request = connections.stream_request(requests, &self.token);
+        let mut request = connections.stream_request(requests, &self.token);
+        self.bookmark.attach(&mut request);
 
         let opening = async move { client.watch(request).await };
         let deadline = tokio::time::sleep(connections.options.connect_timeout + PROGRESS_TIMEOUT);
@@ -324,6 +328,10 @@ impl Stream {
     /// Handles the failure of the stream at the member `index`: renews the token, marks the member, or ends all
     /// watches. Returns the reason for the log.
     async fn broken(&mut self, index: usize, status: tonic::Status) -> &'static str {
+        if self.bookmark.reset_if_refused(&status, &self.connections) {
+            return "store was rolled back";
+        }
+
         self.avoid = Some(index);
         if self.connections.needs_login(&status, &self.token) {
             self.renew(&self.token.clone()).await;
@@ -492,6 +500,7 @@ impl Stream {
 
     /// Ends all watches, because the store was replaced or restored.
     fn reset(&mut self) {
+        self.bookmark = Bookmark::default();
         let text = format!("watch ended, read the keys again: {}", self.connections.seen.last_reset());
         self.end_all(&Error::new(ErrorKind::ClusterReset, text));
     }
@@ -531,6 +540,7 @@ impl Stream {
             self.reset();
             return Next::Reopen("store was replaced or restored");
         }
+        self.bookmark.update(&response, mark);
 
         // A rejection also has the flag `created`, so this check comes first.
         if response.canceled {

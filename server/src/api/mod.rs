@@ -27,6 +27,7 @@ mod user_changes;
 mod vitals;
 mod watch;
 mod watch_access;
+mod watch_bookmark;
 mod watch_limits;
 
 pub use activity::Activity;

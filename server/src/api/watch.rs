@@ -11,6 +11,7 @@ use folkmoot_core::codec;
 use folkmoot_core::error::Error;
 use folkmoot_core::watch::{CreateRequest, EventSet, WatchFrame};
 use folkmoot_proto::etcdserverpb as pb;
+use futures_util::future::BoxFuture;
 use futures_util::{Stream, StreamExt as _};
 use pb::watch_create_request::FilterType;
 use pb::watch_request::RequestUnion;
@@ -21,6 +22,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::response_stream::stream_status;
 use super::watch_access::WatchAccess;
+use super::watch_bookmark::Bookmarks;
 use super::watch_limits::WatchPermits;
 use crate::limits::{Charge, current_usage};
 use crate::member::NodeHandle;
@@ -52,20 +54,29 @@ impl Watch {
 impl StreamingService<pb::WatchRequest> for Watch {
     type Response = Framed;
     type ResponseStream = Responses;
-    type Future = std::future::Ready<Result<Response<Responses>, Status>>;
+    type Future = BoxFuture<'static, Result<Response<Responses>, Status>>;
 
     fn call(&mut self, request: Request<Streaming<pb::WatchRequest>>) -> Self::Future {
-        let access = WatchAccess::new(self.node.clone(), &request);
-        std::future::ready(Ok(Response::new(Responses {
-            stream: self.node.watch(),
-            access,
-            permits: WatchPermits::new(),
-            // The charge for memory starts empty, and grows with the largest response.
-            buffer: current_usage().charge(0),
-            node: self.node.clone(),
-            requests: Some(request.into_inner()),
-            ended: false,
-        })))
+        let node = self.node.clone();
+        Box::pin(async move {
+            let bookmarks = Bookmarks::of(&node, &request);
+            if let Some(bookmarks) = &bookmarks {
+                bookmarks.verify(&node).await?;
+            }
+
+            let access = WatchAccess::new(node.clone(), &request);
+            Ok(Response::new(Responses {
+                stream: node.watch(),
+                access,
+                permits: WatchPermits::new(),
+                bookmarks,
+                // The charge for memory starts empty, and grows with the largest response.
+                buffer: current_usage().charge(0),
+                node,
+                requests: Some(request.into_inner()),
+                ended: false,
+            }))
+        })
     }
 }
 
@@ -81,6 +92,7 @@ pub struct Responses {
     stream: WatchStream,
     access: WatchAccess,
     permits: WatchPermits,
+    bookmarks: Option<Bookmarks>,
     /// Memory of tonic's buffer, which can keep the size of the largest response until the stream ends.
     buffer: Charge,
     node: NodeHandle,
@@ -158,7 +170,10 @@ impl Responses {
             let Some(frame) = ready!(frame) else { return Poll::Ready(Err(status(Error::Stopped))) };
 
             self.permits.follow(&frame);
-            if let Some(frame) = self.access.pass(frame, &self.stream) {
+            if let Some(mut frame) = self.access.pass(frame, &self.stream) {
+                if let Some(bookmarks) = &mut self.bookmarks {
+                    bookmarks.attach(&self.node, &mut frame);
+                }
                 self.node.metrics().events.add(frame.event_count() as u64);
                 // tonic's buffer can keep the size of the largest response, so the connection is charged for that.
                 self.buffer.raise_to(frame.size_bytes());

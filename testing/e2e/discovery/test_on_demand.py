@@ -270,6 +270,34 @@ def test_a_service_that_moves_to_another_spelling_is_never_empty(stage, ending):
     until(lambda: len(stage.api("/v1/health/service/PAY").body) == 2)
 
 
+@pytest.mark.parametrize("flags", [[], ["--on-demand", "--follow=web"]])
+def test_c_5_an_agent_notices_a_rollback_that_only_an_older_record_shows(stage, flags):
+    copy = stage.folder / "copy"
+    stage.store.kill()
+    shutil.copytree(stage.store.data_dir, copy)
+    stage.store.start()
+    put(stage, "web/0", "10.0.0.1")
+    put(stage, "web/1", "10.0.0.9")
+    stage.start_agent(*flags)
+    until(lambda: stage.addresses("web") == ["10.0.0.1", "10.0.0.9"])
+    put(stage, "web/1", "10.0.0.3")
+    until(lambda: stage.addresses("web") == ["10.0.0.1", "10.0.0.3"])
+
+    stage.agent.send_signal(signal.SIGSTOP)
+    former_revision = stage.revision()
+    stage.store.kill()
+    shutil.rmtree(stage.store.data_dir)
+    copy.rename(stage.store.data_dir)
+    stage.store.start()
+    put(stage, "web/0", "10.0.0.2")
+    while stage.revision() <= former_revision + 1:
+        put(stage, "web/1", "10.0.0.3")
+    stage.agent.send_signal(signal.SIGCONT)
+
+    until(lambda: stage.addresses("web") == ["10.0.0.2", "10.0.0.3"])
+    until(lambda: "rolled back" in stage.log("agent"))
+
+
 def test_a_store_that_is_replaced_behind_a_running_agent_is_read_again(stage):
     def replace_store(*hosts):
         stage.store.kill()

@@ -11,6 +11,30 @@ fn stamp(time_ms: u64) -> Option<Stamp> {
 
 proptest! {
     #[test]
+    fn a_bookmark_is_lost_exactly_if_its_write_was_rolled_back(
+        kept in 0..5u64, lost in 0..5u64, later in 0..10u64, stored in 0..15usize,
+    ) {
+        let write = |fixture: &mut StoreFixture, time_ms| {
+            fixture.store.set_stamp(stamp(time_ms));
+            fixture.put("key", "the same value");
+            fixture.store.reader().bookmark()
+        };
+        let mut original = StoreFixture::new(0);
+        let seen: Vec<_> = (1..=kept + lost).map(|time_ms| write(&mut original, time_ms)).collect();
+
+        let mut rolled_back = StoreFixture::new(0);
+        for time_ms in (1..=kept).chain(100..100 + later) {
+            write(&mut rolled_back, time_ms);
+        }
+        rolled_back.store_batches(stored);
+
+        for bookmark in seen {
+            prop_assert!(!original.store.reader().has_lost(bookmark).unwrap());
+            prop_assert_eq!(rolled_back.store.reader().has_lost(bookmark).unwrap(), bookmark.time_ms > kept);
+        }
+    }
+
+    #[test]
     fn a_live_key_keeps_its_stamp_whatever_happens_to_the_other_keys_of_its_transaction(
         transactions in prop::collection::vec(prop::collection::btree_map("[a-e]", any::<bool>(), 1..5), 1..12),
     ) {

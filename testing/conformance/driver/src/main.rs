@@ -140,7 +140,11 @@ async fn run(flags: &Flags) -> Result<bool, String> {
     let all = (0..flags.times).flat_map(|_| &scenarios);
     let mut playing = futures_util::stream::iter(all)
         .map(|scenario| {
-            let selected = scope::select(&adapters, &scenario.id, flags.seed);
+            let selected = if scenario.needs_folkmoot && flags.store.starts_with("etcd") {
+                Err("etcd lacks this feature".to_owned())
+            } else {
+                scope::select(&adapters, &scenario.id, flags.seed)
+            };
             let testd = &testd;
             let foreign = foreign.clone();
             async move {

@@ -30,6 +30,9 @@ pub struct Scenario {
     pub fast_elections: bool,
     pub actors: BTreeMap<String, Value>,
     pub steps: Vec<Step>,
+    /// Whether the scenario is skipped on etcd.
+    #[serde(default)]
+    pub needs_folkmoot: bool,
     /// Whether leases may remain at the end.
     #[serde(default)]
     pub leaves_leases: bool,
