@@ -2,6 +2,7 @@
 
 import { atOnce, type CallOptions, call, onAbort } from './call.js'
 import * as check from './check.js'
+import { Delivery } from './delivery.js'
 import { ClosedError, translated } from './errors.js'
 import { withJson } from './json.js'
 
@@ -22,8 +23,7 @@ export interface NativeStream<T> {
 
 /**
  * A stream of events. `for await` reads it, and `break` closes it. To read with a timeout, pass a signal to
- * {@link Stream.read}: an aborted read loses no event. If you abandon a pending `next()` instead, the event that it
- * would have returned is lost.
+ * {@link Stream.read}: an aborted read loses no event. Nor does a {@link Stream.next} that loses a `Promise.race`.
  */
 export class Stream<T> implements AsyncIterableIterator<T>, AsyncDisposable {
   readonly #native: NativeStream<unknown>
@@ -32,6 +32,8 @@ export class Stream<T> implements AsyncIterableIterator<T>, AsyncDisposable {
   readonly #ref: boolean
   readonly #abort: () => void
   #turn: Promise<unknown> = Promise.resolve()
+  /** The latest `next()`, whose event goes to the following read if it was abandoned. */
+  #delivery: Delivery<T> | undefined
 
   /** @internal */
   constructor(native: NativeStream<unknown>, map: (item: never) => T, options?: StreamOptions) {
@@ -46,6 +48,8 @@ export class Stream<T> implements AsyncIterableIterator<T>, AsyncDisposable {
 
   /** Returns the next event; `undefined` at the end. If the signal aborts the call, no event is lost. */
   read(options?: CallOptions): Promise<T | undefined> {
+    if (!this.#delivery?.isAbandoned) this.#delivery = undefined
+
     // Concurrent reads run one after the other, so that each gets its event in order.
     return new Promise((resolve, reject) => {
       const signal = options?.signal
@@ -62,11 +66,17 @@ export class Stream<T> implements AsyncIterableIterator<T>, AsyncDisposable {
 
   /** Returns an event that was already received; `undefined` if there is none. Does not wait. */
   tryRead(): T | undefined {
+    const delivery = this.#delivery
+    if (delivery?.isAbandoned && delivery.outcome !== undefined) {
+      this.#delivery = undefined
+      return delivery.outcome()
+    }
+
     try {
       const item = atOnce(() => this.#native.take())
       return item == null ? undefined : withJson(this.#map(item as never))
     } catch (thrown) {
-      this.close()
+      this.#stop()
       // The program has closed the client, which ends its streams.
       if (thrown instanceof ClosedError) return undefined
       throw thrown
@@ -104,10 +114,20 @@ export class Stream<T> implements AsyncIterableIterator<T>, AsyncDisposable {
     }
   }
 
-  /** The iterator form of {@link Stream.read}, used by `for await`. */
-  async next(): Promise<IteratorResult<T, undefined>> {
-    const value = await this.read()
-    return value === undefined ? { done: true, value: undefined } : { done: false, value }
+  /**
+   * The iterator form of {@link Stream.read}, used by `for await`. If you pass the promise directly to `Promise.race`
+   * and it loses, the following read returns its event or error.
+   */
+  next(): Promise<IteratorResult<T, undefined>> {
+    if (this.#delivery?.isAbandoned) return this.#delivery.offerAgain()
+
+    const delivery = new Delivery<T>()
+    this.#turn = this.read().then(
+      (value) => delivery.succeed(value),
+      (error) => delivery.fail(error),
+    )
+    this.#delivery = delivery
+    return delivery.promise
   }
 
   /** Closes the stream. Called by `break` in `for await`. */
@@ -118,6 +138,11 @@ export class Stream<T> implements AsyncIterableIterator<T>, AsyncDisposable {
 
   /** Closes the stream, which also ends a pending read. */
   close(): void {
+    this.#delivery = undefined
+    this.#stop()
+  }
+
+  #stop(): void {
     this.#signal?.removeEventListener('abort', this.#abort)
     this.#native.stop()
   }

@@ -81,6 +81,66 @@ test('300 events are delivered in order to a reader with random timeouts', async
   watch.close()
 })
 
+test('a next() that loses a race swallows no event, however the program reads on', async () => {
+  const watch = await client.watch('w/race')
+  const witness = await client.watch('w/race')
+  const never = new Promise<never>(() => {})
+  const skipped = async (wait: () => Promise<unknown>) => void (await wait())
+  const readers = [
+    async () => (await watch.next()).value,
+    async () => (await Promise.race([watch.next(), never])).value,
+    () => watch.next().then((result) => result.value),
+    () => watch.read(),
+  ]
+  // A program that only waits for changes must not get the same one again.
+  const skippers = [
+    () => skipped(() => watch.next()),
+    () => skipped(() => Promise.race([watch.next(), never])),
+    () => watch.next().then(() => undefined),
+  ]
+
+  const chance = random(88)
+  const ways = [...readers, ...skippers]
+  for (let n = 0; n < 100; n++) {
+    while (chance() < 0.6) assert.equal(await Promise.race([watch.next(), sleep(0, 'timeout')]), 'timeout')
+
+    const way = Math.floor(chance() * ways.length)
+    const early = chance() < 0.5 ? ways[way]?.() : undefined
+    await client.put('w/race', `${n}`)
+    await witness.read()
+    const batch = await (early ?? ways[way]?.())
+
+    if (way < readers.length) assert.equal(Number(batch?.events[0]?.kv.value), n)
+  }
+  watch.close()
+  witness.close()
+})
+
+test('a next() that loses a race swallows no error', async () => {
+  const first = await client.put('w/race-error', '1')
+  const second = await client.put('w/race-error', '2')
+  await client.compact(second.header.revision)
+  const watch = await client.watch('w/race-error', { fromRevision: first.header.revision })
+
+  const abandoned = watch.next()
+  await Promise.race(['timeout', abandoned])
+  await abandoned.catch(() => {})
+
+  await assert.rejects(Promise.race([watch.next()]), CompactedError)
+  assert.deepEqual(await watch.next(), { done: true, value: undefined })
+})
+
+test('concurrent calls of next() get one event each', async () => {
+  const watch = await client.watch('w/all')
+  const all = Promise.all([watch.next(), watch.next(), watch.read()])
+  for (const value of ['1', '2', '3']) await client.put('w/all', value)
+
+  const [first, second, third] = await all
+  const got = [first.value, second.value, third].map((batch) => `${batch?.events[0]?.kv.value}`)
+  assert.deepEqual(got, ['1', '2', '3'])
+  watch.close()
+})
+
 test('for await reads a watch, and break closes it', async () => {
   const streams = client.watchStreamCount
   const watch = await client.watch('w/loop')
