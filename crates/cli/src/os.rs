@@ -44,23 +44,54 @@ pub fn is_group_running(group: Pid) -> bool {
         return false;
     }
     // Without `/proc`, zombies cannot be recognised, and the test above decides.
-    let Ok(processes) = std::fs::read_dir("/proc") else { return true };
-
-    let group = group.as_raw_nonzero().to_string();
-    let mut stats = processes.flatten().filter_map(|entry| std::fs::read(entry.path().join("stat")).ok());
-    stats.any(|stat| is_live_member(&String::from_utf8_lossy(&stat), &group))
+    processes().is_none_or(|processes| processes.iter().any(|process| process.group == group))
 }
 
-/// Returns whether the content of `/proc/PID/stat` describes a process of `group` that still runs.
-fn is_live_member(stat: &str, group: &str) -> bool {
+/// Makes this process the parent of each descendant whose own parent ends. Where the system can't do that, as on macOS
+/// or under an emulator, orphans go to the init process as usual.
+pub fn adopt_orphans() {
+    #[cfg(target_os = "linux")]
+    let _ = rustix::process::set_child_subreaper(Some(rustix::process::getpid()));
+}
+
+/// A running process.
+pub struct Process {
+    pub id: Pid,
+    /// `None` if the parent is outside this container.
+    pub parent: Option<Pid>,
+    pub group: Pid,
+}
+
+/// Lists the running processes, without zombies. Returns `None` if the system has no usable `/proc`.
+pub fn processes() -> Option<Vec<Process>> {
+    // In the `/proc` of another PID namespace, the same ids belong to other processes.
+    let own_id = std::fs::read_link("/proc/self").ok()?;
+    if own_id.to_str()?.parse() != Ok(std::process::id()) {
+        return None;
+    }
+
+    let entries = std::fs::read_dir("/proc").ok()?.flatten();
+    Some(entries.filter_map(|entry| read_process(&entry)).collect())
+}
+
+/// Reads an entry of `/proc`. Returns `None` unless it is a process that still runs.
+fn read_process(entry: &std::fs::DirEntry) -> Option<Process> {
     // Positions after the name, which may contain blanks and ends with a parenthesis: see proc_pid_stat(5).
     const STATE: usize = 0;
+    const PARENT: usize = 1;
     const GROUP: usize = 2;
     const THREAD_COUNT: usize = 17;
 
-    let after_name = stat.rsplit(')').next().unwrap_or_default();
-    let fields: Vec<_> = after_name.split_whitespace().collect();
+    let parse_id = |text: &str| text.parse().ok().filter(|id| *id > 0).and_then(Pid::from_raw);
+    let id = parse_id(entry.file_name().to_str()?)?;
+    let stat = std::fs::read(entry.path().join("stat")).ok()?;
+    let stat = String::from_utf8_lossy(&stat);
+    let fields: Vec<_> = stat.rsplit(')').next()?.split_whitespace().collect();
+
     // The state is also `Z` if only the main thread has exited.
     let is_zombie = fields.get(STATE) == Some(&"Z") && fields.get(THREAD_COUNT) == Some(&"1");
-    fields.get(GROUP) == Some(&group) && !is_zombie
+    if is_zombie {
+        return None;
+    }
+    Some(Process { id, parent: parse_id(fields.get(PARENT)?), group: parse_id(fields.get(GROUP)?)? })
 }

@@ -192,7 +192,9 @@ def test_j_10_a_command_that_ignores_its_time_limit_is_killed_before_the_next_ru
 
 @pytest.mark.parametrize(("code", "state"), [(0, "succeeded"), (3, "failed")])
 def test_j_11_a_signal_lets_the_command_finish(site, member, code, state):
-    replica = start(member, "every report 100ms --grace=60s", f"kill $PPID; sleep 0.5; exit {code}")
+    # The command's parent is the watchdog, whose parent is folkmoot.
+    script = f"kill $(ps -o ppid= -p $PPID); sleep 0.5; exit {code}"
+    replica = start(member, "every report 100ms --grace=60s", script)
     assert replica.wait(60) == 0
     assert [run["state"] for run in read(member, "job", "runs", "report")] == [state]
 

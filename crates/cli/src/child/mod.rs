@@ -1,10 +1,11 @@
 //! Child processes of commands such as `lock`, `elect` and `watch`: start, signals and exit code.
 //!
-//! A child runs in a process group of its own, and stopping it ends the whole group. A process that leaves the group,
-//! as with `setsid`, is not tracked.
+//! A child runs in a process group of its own, below a [`watchdog`]. Stopping it ends the whole group and, on Linux, also
+//! the descendants that have left the group, as `setsid` and `timeout` do.
 
 mod credentials;
 mod terminal;
+mod tree;
 pub mod watchdog;
 
 use std::ffi::{OsStr, OsString};
@@ -20,14 +21,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use clap::Args;
 use folkmoot_client::Session;
-use rustix::process::{Pid, Signal, kill_process_group};
+use rustix::process::Signal;
 use tokio::io::AsyncWriteExt as _;
-use tokio::process::{Child, Command};
+use tokio::process::ChildStdin;
 use tokio::time::{sleep, timeout};
 
 pub use self::credentials::CredentialArgs;
 use self::terminal::Terminal;
-use self::watchdog::Watchdog;
+use self::tree::ProcessTree;
+use self::watchdog::{Launch, Report, Watchdog};
 use crate::client::ConnectOptions;
 use crate::conventions::conventions;
 use crate::failure::{EXIT_FAILURE, Failure, Result};
@@ -36,7 +38,7 @@ use crate::os;
 use crate::output::note;
 use crate::values::duration;
 
-/// Interval for checking the state of a process group, whose changes the system does not report.
+/// Interval for checking the processes of a command that is being stopped, whose changes the system does not report.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// A shell adds the number of the signal that has ended a command to this exit code.
 const EXIT_BY_SIGNAL: i32 = 128;
@@ -91,10 +93,15 @@ pub fn check_program(program: &OsStr) -> Result<()> {
     )))
 }
 
-/// A running child process. Dropping it kills its process group.
+/// A running child process. Dropping it kills all its processes.
 pub struct Running {
-    group: Group,
     watchdog: Watchdog,
+    tree: ProcessTree,
+    terminal: Option<Terminal>,
+    /// Set once the child itself has exited.
+    status: Option<ExitStatus>,
+    /// Whether the watchdog still has children to report on.
+    expects_reports: bool,
 }
 
 impl Running {
@@ -134,7 +141,7 @@ impl Running {
         let held_session = None;
         let mut running =
             Self::spawn(command, variables, &credentials.withheld(), Stdio::piped(), held_session)?;
-        let stdin = running.group.leader.stdin.take();
+        let stdin = running.watchdog.take_stdin().map(ChildStdin::from_std).transpose()?;
 
         // Write in a separate task, because the child may not read its input right away. It is not an error if the
         // child exits without reading it.
@@ -147,7 +154,7 @@ impl Running {
     }
 
     /// Starts the command in a new process group under a watchdog, without the `withheld` variables. With `held`, the
-    /// watchdog kills the group when that session would expire.
+    /// watchdog kills its processes when that session would expire.
     fn spawn<'a>(
         command: &[OsString],
         variables: impl IntoIterator<Item = (&'a str, &'a OsStr)>,
@@ -163,22 +170,22 @@ impl Running {
             Failure::new(format!("cannot run command: {error}; command={}", program.to_string_lossy()))
         };
 
-        let mut command = Command::new(program);
-        for name in withheld {
-            command.env_remove(name);
-        }
+        let mut launch = Launch {
+            program: program.clone(),
+            arguments: arguments.to_vec(),
+            removed_variables: withheld.to_vec(),
+            added_variables: Vec::new(),
+            time: held.map(|(session, _)| session.remaining()),
+        };
         if let Some(context) = CONTEXT.get() {
-            command.env(NAME_VARIABLE, &context.name);
-            for name in &context.withheld {
-                command.env_remove(name);
-            }
+            launch.added_variables.push((NAME_VARIABLE.into(), context.name.clone().into()));
+            launch.removed_variables.extend_from_slice(&context.withheld);
         }
-        command.args(arguments).envs(variables).stdin(stdin);
+        launch.added_variables.extend(variables.into_iter().map(|(name, value)| (name.into(), value.into())));
 
-        let mut watchdog = Watchdog::guard(command.as_std_mut(), held).map_err(failed)?;
-        let leader = command.spawn().inspect_err(|_| watchdog.dismiss()).map_err(failed)?;
-        let id = leader.id().and_then(|id| Pid::from_raw(id.cast_signed())).expect("was not waited for");
-        Ok(Self { group: Group { leader, id, terminal: Terminal::open(id) }, watchdog })
+        let (watchdog, tree) = Watchdog::start(&launch, stdin, held).map_err(failed)?;
+        let terminal = Terminal::open(tree.group);
+        Ok(Self { watchdog, tree, terminal, status: None, expects_reports: true })
     }
 
     /// Waits for the child to exit. Processes that it has left in the background continue.
@@ -186,17 +193,79 @@ impl Running {
     /// # Cancel safety
     /// May be dropped and called again.
     pub async fn wait(&mut self) -> Result<ExitStatus> {
-        self.group.wait_for_leader().await.inspect(|_| self.watchdog.dismiss())
+        let status = self.wait_for_child().await;
+        self.dismiss_watchdog();
+        Ok(status)
     }
 
-    /// Sends SIGTERM to the process group, and SIGKILL after `kill_after`. Returns when the group has ended.
+    /// Sends SIGTERM to the child's processes, and SIGKILL after `kill_after`. Returns when all have ended.
     pub async fn stop(&mut self, kill_after: Duration) -> Result<ExitStatus> {
-        self.group.stop(kill_after).await.inspect(|_| self.watchdog.dismiss())
+        let _ = timeout(kill_after, self.signal_until_ended(ProcessTree::terminate)).await;
+        // Also after a successful wait, which can miss a new process if the watchdog can't adopt it.
+        self.signal_until_ended(|tree| tree.kill()).await;
+        self.wait().await
     }
 
-    /// Runs the child under a lock or leadership of `session`, and returns when its process group has ended (M-12).
+    /// Calls `signal` again and again, until all processes have ended.
+    async fn signal_until_ended(&mut self, signal: impl Fn(&mut ProcessTree)) {
+        loop {
+            signal(&mut self.tree);
+            if timeout(POLL_INTERVAL, self.wait_for_all()).await.is_ok() {
+                return;
+            }
+        }
+    }
+
+    async fn wait_for_all(&mut self) {
+        while self.expects_reports {
+            self.handle_report().await;
+        }
+        while os::is_group_running(self.tree.group) {
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Waits for the child itself to exit.
+    async fn wait_for_child(&mut self) -> ExitStatus {
+        loop {
+            match self.status {
+                Some(status) => return status,
+                None => self.handle_report().await,
+            }
+        }
+    }
+
+    /// Waits for the watchdog's next report. Lends the terminal to a child that job control has stopped.
+    async fn handle_report(&mut self) {
+        match self.watchdog.next_report().await {
+            Some(Report::Stopped(signal)) => {
+                if let Some(terminal) = &self.terminal {
+                    terminal.handle_stop(signal);
+                }
+            }
+            Some(Report::Exited(status)) => {
+                self.status.get_or_insert(ExitStatus::from_raw(status));
+            }
+            Some(Report::AllEnded) => self.expects_reports = false,
+            None => {
+                note("killing the command, because its watchdog has ended");
+                self.dismiss_watchdog();
+                self.tree.kill();
+                self.status.get_or_insert(ExitStatus::from_raw(Signal::KILL.as_raw()));
+            }
+        }
+    }
+
+    fn dismiss_watchdog(&mut self) {
+        self.watchdog.dismiss();
+        self.tree.watchdog = None;
+        self.expects_reports = false;
+    }
+
+    /// Runs the child under a lock, leadership or claim of `session`, and returns when all its processes have ended
+    /// (M-12).
     ///
-    /// The group is stopped when the child exits, when `stop` or `lost` resolves, and shortly before the
+    /// They are stopped when the child exits, when `stop` or `lost` resolves, and shortly before the
     /// session would expire. The exit code is converted by [`outcome`].
     /// If this process is killed, the watchdog uses `connect` to revoke the lease.
     pub async fn run_while_held<'a>(
@@ -208,18 +277,18 @@ impl Running {
         stop: impl Future<Output = ()>,
         kill_after: Duration,
     ) -> Result<()> {
-        let Self { mut group, mut watchdog } =
-            Self::spawn(command, variables, &[], Stdio::inherit(), Some((session, connect)))?;
+        let mut running = Self::spawn(command, variables, &[], Stdio::inherit(), Some((session, connect)))?;
+        let extend_time = running.watchdog.time_extender()?;
 
         // Another program of a pipeline may need the terminal. The child then gets it only on demand.
         if io::stdin().is_terminal()
             && io::stdout().is_terminal()
-            && let Some(terminal) = &group.terminal
+            && let Some(terminal) = &running.terminal
         {
             terminal.lend();
         }
 
-        // Stops the group in order: SIGTERM arrives `grace` before the session would expire.
+        // Stops the command in order: SIGTERM arrives `grace` before the session would expire.
         let run = async {
             let grace = kill_after.min(session.ttl() / GRACE_TTL_DIVISOR);
             let ignore_time_left = drop;
@@ -229,33 +298,30 @@ impl Running {
                 failure = lost => Some(failure),
                 () = until_remaining(session, grace, ignore_time_left) => Some(expired()),
                 () = stop => None,
-                status = group.wait_for_leader() => {
-                    has_succeeded = status?.success();
+                status = running.wait_for_child() => {
+                    has_succeeded = status.success();
                     None
                 }
             };
 
-            if has_succeeded && os::is_group_running(group.id) {
-                note("stopping the command's background processes; start a daemon with setsid");
+            if has_succeeded && running.tree.is_running() {
+                note("stopping the command's background processes; start a daemon through a service manager");
             }
-            let status = group.stop(kill_after).await?;
+            let status = running.stop(kill_after).await?;
             match failure {
                 Some(failure) => Err(failure),
                 None => outcome(status),
             }
         };
 
-        // Meanwhile, each renewal of the session extends the watchdog's deadline. At the expiry, the group is killed at
-        // once.
-        let result = tokio::select! {
+        // Meanwhile, each renewal of the session extends the watchdog's deadline. At the expiry, the command is killed
+        // at once.
+        tokio::select! {
             result = run => result,
-            () = until_remaining(session, Duration::ZERO, |time| watchdog.allow(time)) => {
-                group.stop(Duration::ZERO).await.and(Err(expired()))
+            () = until_remaining(session, Duration::ZERO, extend_time) => {
+                running.stop(Duration::ZERO).await.and(Err(expired()))
             }
-        };
-
-        watchdog.dismiss();
-        result
+        }
     }
 }
 
@@ -289,51 +355,6 @@ async fn until_remaining(session: &Session, least: Duration, mut report: impl Fn
         }
         report(time);
         sleep(time / RECHECK_DIVISOR).await;
-    }
-}
-
-/// The process group of a child.
-struct Group {
-    leader: Child,
-    id: Pid,
-    terminal: Option<Terminal>,
-}
-
-impl Group {
-    /// Waits for the child itself to exit. Meanwhile, lends it the terminal whenever job control has stopped it.
-    async fn wait_for_leader(&mut self) -> Result<ExitStatus> {
-        loop {
-            tokio::select! {
-                status = self.leader.wait() => return Ok(status?),
-                () = sleep(POLL_INTERVAL), if self.terminal.is_some() => {
-                    if let Some(terminal) = &self.terminal {
-                        terminal.handle_stop();
-                    }
-                }
-            }
-        }
-    }
-
-    /// Waits until all processes of the group have ended, and returns the exit status of the child.
-    async fn wait(&mut self) -> Result<ExitStatus> {
-        let status = self.wait_for_leader().await?;
-        while os::is_group_running(self.id) {
-            sleep(POLL_INTERVAL).await;
-        }
-        Ok(status)
-    }
-
-    /// Sends SIGTERM, and SIGKILL after `kill_after`. Returns the exit status of the child once the group has ended.
-    async fn stop(&mut self, kill_after: Duration) -> Result<ExitStatus> {
-        // Signalling fails if the group has ended, or belongs to another user. Waiting is right in both cases.
-        let _ = kill_process_group(self.id, Signal::TERM);
-        // A stopped process runs its handler for SIGTERM only after it was continued.
-        let _ = kill_process_group(self.id, Signal::CONT);
-        let _ = timeout(kill_after, self.wait()).await;
-
-        // Also after a successful wait, which can miss a process that was just started.
-        let _ = kill_process_group(self.id, Signal::KILL);
-        self.wait().await
     }
 }
 

@@ -2,9 +2,7 @@
 
 use std::fs::File;
 
-use rustix::process::{
-    Pid, Signal, WaitId, WaitIdOptions, getpgrp, kill_current_process_group, kill_process_group, waitid,
-};
+use rustix::process::{Pid, Signal, getpgrp, kill_current_process_group, kill_process_group};
 use rustix::termios::{tcgetpgrp, tcsetpgrp};
 
 /// The controlling terminal of this process. Dropping it takes the terminal back from the group.
@@ -28,12 +26,12 @@ impl Terminal {
 
     /// Lends the terminal to a command that was stopped for using it. After Ctrl-Z, or in the background, this
     /// process first stops too, until the user's shell continues it.
-    pub fn handle_stop(&self) {
-        let options = WaitIdOptions::STOPPED | WaitIdOptions::NOHANG;
-        let Ok(Some(_stopped)) = waitid(WaitId::Pid(self.group), options) else { return };
-
-        let is_in_foreground = tcgetpgrp(&self.device) == Ok(getpgrp());
-        if !is_in_foreground {
+    pub fn handle_stop(&self, signal: i32) {
+        let foreground = tcgetpgrp(&self.device);
+        let is_in_foreground = foreground == Ok(getpgrp());
+        // The command may have used the terminal just before it was lent.
+        let is_outdated = foreground == Ok(self.group) && matches!(signal, libc::SIGTTIN | libc::SIGTTOU);
+        if !is_in_foreground && !is_outdated {
             let _ = kill_current_process_group(Signal::TSTP);
         }
         self.lend();

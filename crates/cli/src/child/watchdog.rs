@@ -1,30 +1,67 @@
-//! A process that kills a command's process group when `folkmoot` cannot, because it was killed or is paused.
+//! The parent of a command. It adopts the command's orphans, and kills all of its processes when `folkmoot` cannot,
+//! because that was killed or is paused.
 //!
-//! The watchdog is this binary under another name. It reads a line with a [`Release`] from its standard input, and then
-//! numbers of four bytes: the id of the group, and how many more milliseconds the group may run. The end of the input
-//! ends the group at once.
+//! The watchdog is this binary under another name, and its argument is the descriptor of a socket. From that it reads a
+//! line with a [`Launch`], a line with a [`Release`], and then numbers of four bytes: how many more milliseconds the
+//! command may run. The end of the input ends the command at once. It writes a line with [`Started`], and then one for
+//! each [`Report`].
 
-use std::io::{self, BufRead as _, BufReader, Read, Write as _};
-use std::os::fd::{AsFd as _, OwnedFd};
+use std::ffi::OsString;
+use std::fs::File;
+use std::io::{self, BufRead, BufReader, Read, Write as _};
+use std::os::fd::{AsFd as _, AsRawFd as _, FromRawFd as _, RawFd};
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt as _;
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, ChildStdin, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use folkmoot_client::recipes::decode::recorded_recipe;
 use folkmoot_client::{Client, Compare, Is, Put, RecipeKind, Session};
-use rustix::process::{Pid, Signal, getpid, kill_process_group};
+use rustix::io::{Errno, FdFlags, fcntl_setfd};
+use rustix::process::{Pid, WaitOptions, getpid, wait};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use tokio::io::{AsyncBufReadExt as _, Lines};
 
 use super::POLL_INTERVAL;
+use super::tree::ProcessTree;
 use crate::client::ConnectOptions;
-use crate::failure::Result;
+use crate::failure::{Failure, Result};
 use crate::os;
 
 /// The name lacks "folkmoot", so that `pkill -9 -f folkmoot` spares the watchdog.
 pub const NAME: &str = "command-watchdog";
 
-/// A lease that the watchdog revokes after it has killed the group. It contains credentials, so it must not be passed as
+/// systemd signals all processes of a unit, and a command may signal its parent. Neither must end the watchdog.
+const IGNORED_SIGNALS: [libc::c_int; 7] =
+    [libc::SIGHUP, libc::SIGINT, libc::SIGQUIT, libc::SIGTERM, libc::SIGUSR1, libc::SIGUSR2, libc::SIGALRM];
+
+/// The command to start. As the watchdog's own arguments and variables, they would affect it, and match `pkill -f`.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Launch {
+    pub program: OsString,
+    pub arguments: Vec<OsString>,
+    pub removed_variables: Vec<String>,
+    pub added_variables: Vec<(String, OsString)>,
+    /// How long the command may run unless it is given more time; `None` for no limit.
+    pub time: Option<Duration>,
+}
+
+/// The process id of the command, or why it could not start.
+type Started = std::result::Result<i32, String>;
+
+/// A change in the state of the command.
+#[derive(Serialize, Deserialize)]
+pub(super) enum Report {
+    /// Job control has stopped it with this signal.
+    Stopped(i32),
+    /// It has ended with this wait status.
+    Exited(i32),
+    /// The watchdog has no child left. On Linux, this proves that all descendants have ended.
+    AllEnded,
+}
+
+/// A lease that the watchdog revokes after it has killed the command. It contains credentials, so it must not be passed as
 /// an argument or a variable.
 #[derive(Serialize, Deserialize)]
 struct Release {
@@ -34,17 +71,7 @@ struct Release {
 }
 
 impl Release {
-    /// Revokes the lease once the group has ended. A process of another user may outlive the signal and the TTL.
-    fn after(self, group: Pid) -> Result<()> {
-        let killed = Instant::now();
-        while os::is_group_running(group) {
-            // The lease is no longer renewed, so it has expired by now.
-            if killed.elapsed() > self.ttl {
-                return Ok(());
-            }
-            std::thread::sleep(POLL_INTERVAL);
-        }
-
+    fn revoke(self) -> Result<()> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let store = runtime.block_on(self.connect.store())?;
         // The release matters more than its explanation.
@@ -68,103 +95,212 @@ async fn record_crash(store: &Client, lease: i64) -> folkmoot_client::Result<()>
     Ok(())
 }
 
-/// A running watchdog. Dropping it kills the group, unless it was dismissed.
+/// A running watchdog. Dropping it kills the command, unless it was dismissed.
 pub(super) struct Watchdog {
     process: Child,
-    socket: UnixStream,
+    reports: Lines<tokio::io::BufReader<tokio::net::UnixStream>>,
 }
 
 impl Watchdog {
-    /// Starts a watchdog, and prepares `command` to run in a new process group under it. With `held`, the group
+    /// Starts a watchdog, and waits until it has started the command in a new process group. With `held`, the command
     /// and that session end together.
-    ///
-    /// The watchdog reads from a socket: a line with the lease to revoke, the id of the group, and then each time that
-    /// the group may still run.
-    pub fn guard(command: &mut Command, held: Option<(&Session, &ConnectOptions)>) -> io::Result<Self> {
-        let (mut socket, input) = UnixStream::pair()?;
-        let process = Command::new(os::own_program()?)
-            .arg0(NAME)
-            .process_group(0)
-            .stdin(OwnedFd::from(input))
-            .stdout(Stdio::null())
-            .stderr(Stdio::null())
-            .spawn()?;
+    pub fn start(
+        launch: &Launch,
+        stdin: Stdio,
+        held: Option<(&Session, &ConnectOptions)>,
+    ) -> io::Result<(Self, ProcessTree)> {
+        let (socket, other_end) = UnixStream::pair()?;
+        let mut process = spawn_watchdog(other_end, stdin)?;
 
         let release = held.map(|(session, connect)| Release {
             lease: session.lease(),
             ttl: session.ttl(),
             connect: connect.clone(),
         });
-        // JSON cannot hold a path that is not UTF-8. The lease then lasts for its TTL.
-        writeln!(socket, "{}", serde_json::to_string(&release).unwrap_or_default())?;
-        socket.set_nonblocking(true)?;
+        let group = request_start(&socket, launch, release).inspect_err(|_| end(&mut process))?;
+        let tree = ProcessTree::new(group, Pid::from_child(&process));
 
-        let time = held.map(|(session, _)| session.remaining());
-        // The child reports its id itself, so that it never runs unguarded.
-        let mut output = socket.try_clone()?;
-        let report = move || {
-            output.write_all(&getpid().as_raw_nonzero().get().to_ne_bytes())?;
-            if let Some(time) = time {
-                output.write_all(&encode(time))?;
+        socket.set_nonblocking(true)?;
+        let reports = tokio::io::BufReader::new(tokio::net::UnixStream::from_std(socket)?).lines();
+        Ok((Self { process, reports }, tree))
+    }
+
+    /// Takes the pipe to the command's standard input, if it has one.
+    pub fn take_stdin(&mut self) -> Option<ChildStdin> {
+        self.process.stdin.take()
+    }
+
+    /// Returns a function that lets the command run for a time from now.
+    pub fn time_extender(&mut self) -> io::Result<impl FnMut(Duration) + use<>> {
+        let socket = self.reports.get_ref().get_ref().as_fd();
+        let mut socket = UnixStream::from(socket.try_clone_to_owned()?);
+        // An error means that the watchdog has ended. The caller enforces the same deadline.
+        Ok(move |time| drop(socket.write_all(&encode(time))))
+    }
+
+    /// Waits for the next report. Returns `None` if the watchdog has ended.
+    ///
+    /// # Cancel safety
+    /// May be dropped and called again.
+    pub async fn next_report(&mut self) -> Option<Report> {
+        let line = self.reports.next_line().await.ok()??;
+        serde_json::from_str(&line).ok()
+    }
+
+    /// Ends the watchdog, and leaves the command's processes alone.
+    pub fn dismiss(&mut self) {
+        end(&mut self.process);
+    }
+}
+
+fn end(process: &mut Child) {
+    let _ = process.kill().and_then(|()| process.wait());
+}
+
+/// Starts the watchdog's process. It passes its standard streams on to the command.
+fn spawn_watchdog(socket: UnixStream, stdin: Stdio) -> io::Result<Child> {
+    let mut command = Command::new(os::own_program()?);
+    command.arg0(NAME).arg(socket.as_raw_fd().to_string()).process_group(0).stdin(stdin);
+
+    let inherit_socket = move || Ok(fcntl_setfd(&socket, FdFlags::empty())?);
+    // SAFETY: the closure only makes a system call, and neither allocates nor locks.
+    unsafe { command.pre_exec(inherit_socket) }.spawn()
+}
+
+/// Has the watchdog start the command, and returns the id of its process and group.
+fn request_start(mut socket: &UnixStream, launch: &Launch, release: Option<Release>) -> io::Result<Pid> {
+    write_line(socket, launch)?;
+    // JSON cannot hold a path that is not UTF-8. The lease then lasts for its TTL.
+    writeln!(socket, "{}", serde_json::to_string(&release).unwrap_or_else(|_| "null".into()))?;
+
+    // A larger buffer could swallow the first report.
+    let started: Started = read_line(&mut BufReader::with_capacity(1, socket))?;
+    let id = started.map_err(io::Error::other)?;
+    Pid::from_raw(id).ok_or_else(|| io::ErrorKind::InvalidData.into())
+}
+
+fn write_line(mut socket: &UnixStream, message: &impl Serialize) -> io::Result<()> {
+    writeln!(socket, "{}", serde_json::to_string(message)?)
+}
+
+fn read_line<T: DeserializeOwned>(input: &mut impl BufRead) -> io::Result<T> {
+    let line = input.lines().next().ok_or_else(|| io::Error::other("its watchdog has ended"))??;
+    Ok(serde_json::from_str(&line)?)
+}
+
+/// Encodes a time in milliseconds.
+fn encode(time: Duration) -> [u8; 4] {
+    u32::try_from(time.as_millis()).unwrap_or(u32::MAX).to_ne_bytes()
+}
+
+fn read_time(input: &mut impl Read) -> io::Result<Duration> {
+    let mut milliseconds = [0; 4];
+    input.read_exact(&mut milliseconds)?;
+    Ok(Duration::from_millis(u32::from_ne_bytes(milliseconds).into()))
+}
+
+/// Runs this process as a watchdog: starts the command, kills its processes when `folkmoot` ends or stops extending their
+/// time, and then revokes the lease.
+pub fn run() -> Result<()> {
+    let socket = inherited_socket()?;
+    let mut input = BufReader::new(&socket);
+    let launch: Launch = read_line(&mut input)?;
+    let release: Option<Release> = read_line(&mut input)?;
+
+    // Whatever can fail comes before the start, so that the command never runs unguarded.
+    let reports = socket.try_clone()?;
+    let (start_reaper, command_id) = std::sync::mpsc::channel();
+    let reaper = std::thread::Builder::new().spawn(move || command_id.recv().map(|id| reap(id, &reports)))?;
+
+    let group = start_command(&launch);
+    let started: Started = group.as_ref().map(|id| id.as_raw_nonzero().get()).map_err(ToString::to_string);
+    // If `folkmoot` has ended, the next read fails too.
+    let _ = write_line(&socket, &started);
+    let Ok(group) = group else { return Ok(()) };
+    let _ = start_reaper.send(group);
+    close_standard_streams();
+
+    // Each time is the timeout for reading the next one. A socket rejects a timeout of zero, which also ends the loop.
+    let mut allowed = launch.time;
+    while socket.set_read_timeout(allowed).is_ok()
+        && let Ok(time) = read_time(&mut input)
+    {
+        allowed = Some(time);
+    }
+
+    // A process of another user outlives the signal. The lease is no longer renewed, so it then expires by itself.
+    let patience = release.as_ref().map_or(Session::DEFAULT_TTL, |release| release.ttl);
+    let tree = ProcessTree::new(group, getpid());
+    let first_kill = Instant::now();
+    while first_kill.elapsed() < patience {
+        tree.kill();
+        if reaper.is_finished() && !os::is_group_running(group) {
+            return release.map_or(Ok(()), Release::revoke);
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
+    Ok(())
+}
+
+/// Takes over the socket that the argument names, and keeps it from the command.
+fn inherited_socket() -> Result<UnixStream> {
+    let descriptor = std::env::args_os().nth(1).and_then(|word| word.to_str()?.parse::<RawFd>().ok());
+    // SAFETY: the call only sets a flag, and fails unless the descriptor is open.
+    let close_on_exec = |descriptor| unsafe { libc::fcntl(descriptor, libc::F_SETFD, libc::FD_CLOEXEC) };
+    match descriptor {
+        // SAFETY: the descriptor is open, and nothing else in this process uses it.
+        Some(descriptor) if close_on_exec(descriptor) == 0 => {
+            Ok(unsafe { UnixStream::from_raw_fd(descriptor) })
+        }
+        _ => Err(Failure::usage("only folkmoot itself starts a watchdog")),
+    }
+}
+
+/// Starts the command in a new process group, with the signal settings that this process has inherited.
+fn start_command(launch: &Launch) -> io::Result<Pid> {
+    let mut command = Command::new(&launch.program);
+    for name in &launch.removed_variables {
+        command.env_remove(name);
+    }
+    command.args(&launch.arguments).envs(launch.added_variables.iter().cloned()).process_group(0);
+
+    os::adopt_orphans();
+    // SAFETY: no handler is installed. The closure only makes system calls, and neither allocates nor locks.
+    unsafe {
+        // While SIGCHLD is ignored, the system discards exit statuses.
+        libc::signal(libc::SIGCHLD, libc::SIG_DFL);
+        let inherited = IGNORED_SIGNALS.map(|signal| (signal, libc::signal(signal, libc::SIG_IGN)));
+        command.pre_exec(move || {
+            for (signal, action) in inherited {
+                libc::signal(signal, action);
             }
             Ok(())
-        };
-        // SAFETY: the closure only makes system calls, and neither allocates nor locks.
-        unsafe { command.process_group(0).pre_exec(report) };
-        Ok(Self { process, socket })
+        });
     }
+    command.spawn().map(|child| Pid::from_child(&child))
+}
 
-    /// Lets the group run for `time` from now.
-    pub fn allow(&mut self, time: Duration) {
-        // An error means that the watchdog has ended. The caller enforces the same deadline.
-        let _ = self.socket.write_all(&encode(time));
-    }
-
-    /// Ends the watchdog, and leaves the group alone.
-    pub fn dismiss(&mut self) {
-        let _ = self.process.kill().and_then(|()| self.process.wait());
+/// Leaves the standard streams to the command, so that the other end of a pipe never waits for the watchdog.
+fn close_standard_streams() {
+    let Ok(null) = File::options().read(true).write(true).open("/dev/null") else { return };
+    for stream in [libc::STDIN_FILENO, libc::STDOUT_FILENO, libc::STDERR_FILENO] {
+        // SAFETY: both descriptors stay open.
+        unsafe { libc::dup2(null.as_raw_fd(), stream) };
     }
 }
 
-/// Encodes a time in milliseconds. It is at least 1, because a socket rejects a timeout of zero.
-fn encode(time: Duration) -> [u8; 4] {
-    let milliseconds = i32::try_from(time.as_millis()).unwrap_or(i32::MAX);
-    milliseconds.max(1).to_ne_bytes()
-}
-
-fn read_number(input: &mut impl Read) -> io::Result<i32> {
-    let mut number = [0; 4];
-    input.read_exact(&mut number)?;
-    Ok(i32::from_ne_bytes(number))
-}
-
-/// Runs this process as a watchdog: kills a process group when the parent ends or stops extending the group's time, and
-/// then revokes the lease. The input is a line with a [`Release`], the id of the group, and then times in milliseconds.
-pub fn run() -> Result<()> {
-    // systemd signals all processes of a unit, and the command may take its time to exit.
-    // SAFETY: ignoring a signal installs no handler.
-    unsafe { libc::signal(libc::SIGTERM, libc::SIG_IGN) };
-
-    let input = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
-    let mut reader = BufReader::new(&input);
-    let mut release = String::new();
-    reader.read_line(&mut release)?;
-    let group =
-        Pid::from_raw(read_number(&mut reader)?).ok_or(io::Error::from(io::ErrorKind::InvalidInput))?;
-
-    // Each number is the timeout for reading the next one. The loop ends at a timeout, or at the end of the input.
-    while let Ok(milliseconds) = read_number(&mut reader) {
-        let allowed = Duration::from_millis(milliseconds.unsigned_abs().into());
-        if input.set_read_timeout(Some(allowed)).is_err() {
-            break;
+/// Waits for all children, including adopted ones, and reports on the command. Goes on after `folkmoot` has ended.
+fn reap(command: Pid, reports: &UnixStream) {
+    loop {
+        match wait(WaitOptions::UNTRACED) {
+            Ok(Some((id, status))) if id == command => {
+                let report =
+                    status.stopping_signal().map_or(Report::Exited(status.as_raw()), Report::Stopped);
+                let _ = write_line(reports, &report);
+            }
+            Ok(_) | Err(Errno::INTR) => {}
+            Err(_) => break,
         }
     }
-
-    // Signalling fails if the group has ended, or belongs to another user. The release handles both cases.
-    let _ = kill_process_group(group, Signal::KILL);
-    match serde_json::from_str::<Release>(&release) {
-        Ok(release) => release.after(group),
-        // The command holds no lease.
-        Err(_) => Ok(()),
-    }
+    let _ = write_line(reports, &Report::AllEnded);
 }

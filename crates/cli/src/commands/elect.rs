@@ -38,7 +38,7 @@ const PROBE_LEASE_TTL: Duration = Duration::from_secs(1);
 ///
 /// With a command: runs it while leading, prints nothing itself, and exits with the command's exit code.
 /// FOLKMOOT_LEADER_KEY contains the key of the leadership, and FOLKMOOT_LEADER_REV the fencing token, a
-/// number that grows with every leader. The command's process group is stopped as by `folkmoot lock`.
+/// number that grows with every leader. The command's processes are stopped as by `folkmoot lock`.
 ///
 /// If the leadership is lost or the command fails, folkmoot campaigns again and starts the command anew,
 /// with a delay of up to 5 s. It gives up only a command that has never run for a second, after five

@@ -24,9 +24,9 @@ use crate::values::{duration, duration_or_zero};
 /// FOLKMOOT_TICK contains the scheduled time in UTC (RFC 3339), FOLKMOOT_ATTEMPT the attempt from 1,
 /// FOLKMOOT_LOCK_KEY the key of the claim, and FOLKMOOT_LOCK_REV its fencing token.
 ///
-/// The command's process group receives SIGTERM, and later SIGKILL, when the command exits, the claim is
+/// The command's processes receive SIGTERM, and later SIGKILL, when the command exits, the claim is
 /// lost, the time limit is reached, or the grace after a signal has passed. If folkmoot is killed, paused or
-/// cut off from the store, the group is killed before the TTL ends.
+/// cut off from the store, they are killed before the TTL ends.
 ///
 /// `folkmoot job` shows the runs, and pauses or starts a job.
 #[derive(Args)]

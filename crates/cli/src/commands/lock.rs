@@ -34,10 +34,10 @@ const REVISION_VARIABLES: [&str; 2] = ["FOLKMOOT_LOCK_REV", "ETCD_LOCK_REV"];
 ///
 /// The wait outlasts outages of the store, until --timeout. Under the name etcdctl, it ends with its session.
 ///
-/// The lock is released after the command's whole process group has ended. The group receives SIGTERM,
-/// and later SIGKILL, when the command exits, the lock is lost, or folkmoot receives a signal. If folkmoot
-/// is killed, paused or cut off from the store, the group is killed before the TTL ends. If folkmoot
-/// is killed, the lock is released as soon as the group has ended.
+/// The lock is released after all processes of the command have ended: its process group and, on Linux, all
+/// other descendants, including daemons. They receive SIGTERM, and later SIGKILL, when the command exits, the
+/// lock is lost, or folkmoot receives a signal. If folkmoot is killed, paused or cut off from the store, they
+/// are killed before the TTL ends. If folkmoot is killed, the lock is released as soon as they have ended.
 ///
 /// Under the name folkmoot, `lock list` lists the holders, and a verb such as list, status or release is the
 /// name of a lock only after --: `folkmoot lock -- release ./release.sh`.

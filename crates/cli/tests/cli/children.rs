@@ -1,4 +1,4 @@
-//! Commands that run a child process: the child's whole process group ends with them.
+//! Commands that run a child process: all processes of the child end with them.
 
 use std::io::Write as _;
 use std::process::{Command, Stdio};
@@ -59,6 +59,91 @@ fn m_12_background_processes_end_before_the_lock_is_released() {
     let output = server.run(["lock", "l", "sh", "-c", "sleep 600 >/dev/null 2>&1 & printf $!"]);
     assert!(output.status.success());
     assert!(!is_running(&String::from_utf8_lossy(&output.stdout)));
+}
+
+/// Starts one worker for each way of leaving the process group, and then waits for its input. The workers ignore
+/// SIGTERM, and keep the file `work` locked while any of them runs.
+#[cfg(target_os = "linux")]
+const ESCAPING_JOB: &str = r#"
+    exec 9>work; flock 9
+    worker='trap "" TERM; echo worker; exec sleep 60'
+    timeout 60 sh -c "$worker" &
+    setsid sh -c "$worker" &
+    (setsid env -i sh -c "$worker" &)
+    (setsid timeout 60 setsid sh -c "$worker" &)
+    read line
+"#;
+
+#[cfg(target_os = "linux")]
+#[test]
+fn m_12_work_that_leaves_the_process_group_ends_before_the_lease() {
+    use std::io::{BufRead as _, BufReader};
+
+    use rustix::process::{Pid, kill_process};
+
+    const WORKERS: usize = 4;
+    let server = Server::start();
+    let commands = [
+        "lock --kill-after=50ms l",
+        "elect --kill-after=50ms e v",
+        "every --kill-after=50ms --grace=1ms j 100ms",
+    ];
+
+    for command in commands {
+        for ending in [Some(Signal::TERM), Some(Signal::KILL), None] {
+            // A job would go on with its next tick.
+            if ending.is_none() && command.starts_with("every") {
+                continue;
+            }
+            let mut job = server.command(command.replacen(' ', " --ttl=600 ", 1).split(' '));
+            job.args(["--", "sh", "-c", ESCAPING_JOB]).current_dir(server.folder.path());
+            let mut holder = job.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("starts");
+            let output = BufReader::new(holder.stdout.take().expect("is piped"));
+            assert_eq!(output.lines().take(WORKERS).count(), WORKERS);
+
+            match ending {
+                Some(signal) => kill_process(Pid::from_child(&holder), signal).expect("runs"),
+                None => writeln!(holder.stdin.as_mut().expect("is piped")).expect("is read"),
+            }
+            eventually("the release", || server.json(["lease", "list"])["leases"][0].is_null());
+
+            let work = std::fs::File::open(server.folder.path().join("work")).expect("was created");
+            assert!(work.try_lock().is_ok(), "{command}: {ending:?}");
+            holder.wait().expect("is a child");
+        }
+    }
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn m_12_an_orphan_receives_sigterm_only_after_its_parent_has_ended() {
+    let server = Server::start();
+    let job = r#"
+        trap 'sleep 0.2; echo parent; exit' TERM
+        setsid sh -c 'trap "echo orphan; exit" TERM; echo ready; for i in $(seq 600); do sleep 0.1; done' &
+        wait
+    "#;
+    let mut holder = server.spawn(["lock", "--kill-after=1h", "l", "sh", "-c", job]);
+    let mut lines = holder.lines();
+    assert_eq!(lines.next(), "ready");
+
+    holder.signal(Signal::TERM);
+
+    assert_eq!([lines.next(), lines.next()], ["parent", "orphan"]);
+    holder.wait();
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn m_12_a_command_does_not_outlive_its_watchdog() {
+    let server = Server::start();
+    // The watchdog closes its output once it has reported the start.
+    let job =
+        "until [ /proc/$PPID/fd/1 -ef /dev/null ]; do :; done; kill -KILL $PPID; sleep 60; echo survived";
+    let output = server.run(["lock", "l", "sh", "-c", job]);
+
+    assert!(String::from_utf8_lossy(&output.stderr).contains("its watchdog has ended"), "{output:?}");
+    assert!(output.stdout.is_empty() && !output.status.success());
 }
 
 #[test]
