@@ -118,6 +118,9 @@ Examples:
 /// send it no new requests and get the time of --drain to notice; then the command is stopped and the
 /// instance deregistered. A second signal ends the wait. If the command fails by itself, the instance is
 /// marked as DOWN with the exit status before it is removed, so that its end counts as a crash.
+///
+/// If the store is unavailable, the command starts after --command-timeout, and the instance is registered
+/// once the store is back.
 #[derive(Args)]
 #[command(after_help = "\
 Examples:
@@ -212,7 +215,15 @@ impl RegistryArgs {
 
         match self.command {
             RegistryCommand::Register(args) => {
-                let begin = async { args.open(&registry.await?).await };
+                let begin = async {
+                    // A service may start before the store (R-11).
+                    let store = if args.command.is_empty() {
+                        context.store().await?
+                    } else {
+                        context.connect.lazy()?
+                    };
+                    args.open(&store.registry(&namespace)).await
+                };
                 let registration = tokio::select! {
                     registration = begin => registration?,
                     () = stop_requests.next() => {
@@ -298,6 +309,7 @@ impl RegisterArgs {
         let reason_of_loss = async {
             loop {
                 match events.next().await {
+                    Some(RegistrationEvent::Reregistered { epoch: 1 }) => note("instance registered"),
                     Some(RegistrationEvent::Reregistered { .. }) => {
                         note("instance registered again: its session was lost or its key deleted");
                     }

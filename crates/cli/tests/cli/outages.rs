@@ -7,7 +7,7 @@ use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 
-use crate::support::{Server, eventually, spawn, spawn_with_log};
+use crate::support::{Server, eventually, failure, run, spawn, spawn_with_log};
 
 fn await_log(log: &Path, text: &str) {
     eventually(text, || fs::read_to_string(log).expect("the log exists").contains(text));
@@ -83,4 +83,27 @@ fn commands_report_an_outage_and_a_waiter_outlasts_its_ttl() {
     server.restart();
     server.text(["del", &first_key]);
     assert_ne!(waiter_behind(&server, &held), first_key);
+}
+
+#[test]
+fn r_11_a_wrapped_service_starts_during_an_outage_but_not_after_a_refusal() {
+    let mut server = Server::start();
+    let register = ["registry", "register", "s", "h:1", "--id=a"];
+    let service = ["--", "sh", "-c", "echo started; exec sleep 600"];
+    server.member.kill();
+
+    let mut wrapper = spawn(server.command(register).arg("--command-timeout=1s").args(service));
+    assert_eq!(wrapper.lines().next(), "started");
+    server.restart();
+    eventually("the instance", || server.text(["registry", "list", "s"]).contains("h:1"));
+
+    let assert_refused = |flags: &[&str], reason: &str| {
+        let output = run(server.command(register).args(flags).args(["--", "echo", "started"]), "");
+        assert!(failure(&output, 1).contains(reason), "{output:?}");
+        assert!(output.stdout.is_empty());
+    };
+    assert_refused(&[], "another instance");
+    server.text(["user", "add", "root:secret"]);
+    server.text(["auth", "enable"]);
+    assert_refused(&["--user=root:wrong"], "authentication failed");
 }
