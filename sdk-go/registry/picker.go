@@ -76,13 +76,16 @@ func (p *picker) pick(key string, rank func(addr string) int, now time.Time) *ho
 	if len(candidates) == 0 {
 		return nil
 	}
+	if len(notEjected(candidates, now)) == 0 {
+		candidates = append(candidates, notEjected(p.withHealth(Degraded), now)...)
+	}
 	if rank != nil {
 		candidates = lowest(candidates, func(h *host) int { return rank(h.addr) })
 	}
-	candidates = p.inZone(candidates)
-	if admitted := where(candidates, func(h *host) bool { return !h.isEjected(now) }); len(admitted) > 0 {
+	if admitted := notEjected(candidates, now); len(admitted) > 0 {
 		candidates = admitted
 	}
+	candidates = p.inZone(candidates)
 
 	chosen := p.choose(candidates, key, now)
 	chosen.openCalls++
@@ -91,21 +94,26 @@ func (p *picker) pick(key string, rank func(addr string) int, now time.Time) *ho
 
 // usable returns the instances that may receive calls by their health and weight (LB-8).
 func (p *picker) usable() []*host {
-	withHealth := func(wanted ...Health) []*host {
-		return where(p.hosts, func(h *host) bool {
-			return h.instance.Weight > 0 && slices.Contains(wanted, h.instance.Health)
-		})
-	}
-	healthy := withHealth(Up)
+	healthy := p.withHealth(Up)
 	if len(healthy) == 0 {
-		healthy = withHealth(Degraded)
+		healthy = p.withHealth(Degraded)
 	}
 
 	// A healthy minority would be overloaded. The other states are deliberate, and do not count as failures.
-	if possible := withHealth(Up, Degraded, Down); len(healthy)*2 < len(possible) {
+	if possible := p.withHealth(Up, Degraded, Down); len(healthy)*2 < len(possible) {
 		return possible
 	}
 	return healthy
+}
+
+func (p *picker) withHealth(wanted ...Health) []*host {
+	return where(p.hosts, func(h *host) bool {
+		return h.instance.Weight > 0 && slices.Contains(wanted, h.instance.Health)
+	})
+}
+
+func notEjected(hosts []*host, now time.Time) []*host {
+	return where(hosts, func(h *host) bool { return !h.isEjected(now) })
 }
 
 // inZone narrows the candidates to the client's zone, as far as that zone can handle its calls (LB-5).

@@ -111,7 +111,7 @@ func TestLB5_TheOwnZoneIsPreferredIfItHasEnoughInstances(t *testing.T) {
 	}
 }
 
-func TestLB7_FiveFailuresEjectOneInstanceForLongerEachTime(t *testing.T) {
+func TestLB7_FiveFailuresEjectAnInstanceForLongerEachTime(t *testing.T) {
 	p := pickerOf(RoundRobin, 1, 1)
 	now := testStart
 	for round := 1; round <= 12; round++ {
@@ -119,7 +119,6 @@ func TestLB7_FiveFailuresEjectOneInstanceForLongerEachTime(t *testing.T) {
 			expect(t, p.hosts[0].isEjected(now), false)
 			p.record(p.hosts[0], false, 0, now)
 		}
-		p.eject(p.hosts[1], "test", now)
 
 		now = now.Add(min(time.Duration(round)*30*time.Second, 5*time.Minute))
 		expect(t, picks(p, 2, now.Add(-time.Second)), "bb")
@@ -128,6 +127,34 @@ func TestLB7_FiveFailuresEjectOneInstanceForLongerEachTime(t *testing.T) {
 	p.eject(p.hosts[0], "test", now)
 	p.put(Instance{ID: "a", Weight: 1, Health: Up, Incarnation: "restarted"})
 	expect(t, picks(p, 2, now), "ab")
+}
+
+func TestLB7_EveryFailingInstanceIsAvoidedWhileAnotherWorks(t *testing.T) {
+	for seed := range uint64(100) {
+		dice := rand.New(rand.NewPCG(seed, 0))
+		p := &picker{policy: Policy(dice.IntN(int(RingHash) + 1)), zone: "own", random: dice}
+		hanging := 1 + dice.IntN(6)
+		for index := range hanging {
+			p.put(Instance{ID: string(rune('a' + index)), Host: "hangs", Weight: 1, Health: Up, Zone: "own"})
+		}
+		// The working instances may all be degraded, or in another zone.
+		health := []Health{Up, Degraded}[dice.IntN(2)]
+		zone := []string{"own", "other"}[dice.IntN(2)]
+		for index := range 1 + dice.IntN(6) {
+			p.put(Instance{ID: string(rune('A' + index)), Host: "works", Weight: 1, Health: health, Zone: zone})
+		}
+
+		calls := map[string]int{}
+		for call := range 200 {
+			h := p.pick(string(rune(call)), nil, testStart)
+			h.openCalls--
+			calls[h.instance.Host]++
+			p.record(h, h.instance.Host == "works", 0, testStart)
+		}
+		if calls["hangs"] > hanging*failuresMax {
+			t.Errorf("seed %d: %v", seed, calls)
+		}
+	}
 }
 
 func TestLB7_AnInstanceWithFarFewerSuccessesIsEjected(t *testing.T) {

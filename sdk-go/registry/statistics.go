@@ -2,6 +2,7 @@ package registry
 
 import (
 	"math"
+	"slices"
 	"time"
 )
 
@@ -19,10 +20,9 @@ const (
 
 // The ejection of failing instances (LB-7).
 const (
-	failuresMax          = 5
-	ejectionStep         = 30 * time.Second
-	ejectionMax          = 5 * time.Minute
-	instancesPerEjection = 10
+	failuresMax  = 5
+	ejectionStep = 30 * time.Second
+	ejectionMax  = 5 * time.Minute
 
 	// The rates of success are compared in each window, if enough instances have had enough calls.
 	window         = 10 * time.Second
@@ -30,6 +30,8 @@ const (
 	windowHostsMin = 5
 	// An outlier's rate is more than this many standard deviations below the mean.
 	outlierDeviations = 1.9
+	// An outlier is ejected only while fewer than one in this many instances are.
+	instancesPerEjection = 10
 )
 
 // host is one run of an instance, with the statistics of this client's calls.
@@ -45,6 +47,8 @@ type host struct {
 	lastCall       time.Time
 	failuresInRow  int
 	lastFailure    error
+	// An ejection resets failuresInRow, but not hasLastCallFailed.
+	hasLastCallFailed bool
 
 	ejection        time.Duration
 	ejectedUntil    time.Time
@@ -61,6 +65,11 @@ type exclusion struct {
 }
 
 func (h *host) isEjected(now time.Time) bool { return now.Before(h.ejectedUntil) }
+
+// isFailing ignores an old failure, as that of an instance in another zone that has had no calls since.
+func (h *host) isFailing(now time.Time) bool {
+	return h.hasLastCallFailed && now.Sub(h.lastCall) < ejectionStep
+}
 
 func (h *host) successRate() float64 { return float64(h.windowSuccesses) / float64(h.windowCalls) }
 
@@ -87,13 +96,17 @@ func (p *picker) record(h *host, succeeded bool, latency time.Duration, now time
 	} else {
 		// A quick failure does not prove that the instance is fast, but a timeout proves that it is slow.
 		h.latencySeconds = max(h.latencySeconds, latency.Seconds())
-		h.failuresInRow++
+		// Calls that were still open at an ejection don't count towards the next one.
+		if !h.isEjected(now) {
+			h.failuresInRow++
+		}
 	}
+	h.hasLastCallFailed = !succeeded
 	h.windowCalls++
 	h.lastCall = now
 
 	if h.failuresInRow >= failuresMax {
-		p.eject(h, "five failures in a row", now)
+		p.ejectIfOthersWork(h, now)
 	}
 	if !now.Before(p.windowEnd) {
 		p.ejectOutliers(now)
@@ -101,14 +114,24 @@ func (p *picker) record(h *host, succeeded bool, latency time.Duration, now time
 	}
 }
 
-// eject takes an instance out of the balancing, for longer each time, unless too many are out.
-func (p *picker) eject(h *host, reason string, now time.Time) {
-	ejected := where(p.hosts, func(other *host) bool { return other.isEjected(now) })
-	ejectedMax := max(1, len(p.hosts)/instancesPerEjection)
-	if h.isEjected(now) || len(ejected) >= ejectedMax || len(p.hosts) == 1 {
+// ejectIfOthersWork ejects a failing instance if another one can take its calls. If all fail, the cause is probably a
+// shared one, such as their database or an overload, so all ejections end.
+func (p *picker) ejectIfOthersWork(h *host, now time.Time) {
+	remaining := notEjected(append(p.usable(), p.withHealth(Degraded)...), now)
+	if slices.ContainsFunc(remaining, func(other *host) bool { return !other.isFailing(now) }) {
+		p.eject(h, "five failures in a row", now)
 		return
 	}
 
+	for _, other := range p.hosts {
+		other.ejectedUntil = time.Time{}
+		// Otherwise the first instance to recover would get the others ejected by their next failure.
+		other.failuresInRow = 0
+	}
+}
+
+// eject takes an instance out of the balancing, for longer each time.
+func (p *picker) eject(h *host, reason string, now time.Time) {
 	h.failuresInRow = 0
 	h.ejection = min(h.ejection+ejectionStep, ejectionMax)
 	h.ejectedUntil = now.Add(h.ejection)
@@ -133,8 +156,11 @@ func (p *picker) ejectOutliers(now time.Time) {
 	}
 
 	rateMin := mean - outlierDeviations*math.Sqrt(squares/float64(len(busy)))
-	for _, h := range busy {
-		if h.successRate() < rateMin {
+	ejected := len(p.hosts) - len(notEjected(p.hosts, now))
+	ejectedMax := max(1, len(p.hosts)/instancesPerEjection)
+	for _, h := range notEjected(busy, now) {
+		if h.successRate() < rateMin && ejected < ejectedMax {
+			ejected++
 			p.eject(h, "far fewer successes than the other instances", now)
 		}
 	}

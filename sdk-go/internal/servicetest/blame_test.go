@@ -27,8 +27,8 @@ import (
 	"github.com/folkmoot/folkmoot/sdk-go/registry"
 )
 
-// callsToExclude gives each of two instances at least five calls.
-const callsToExclude = 12
+// callsToExclude is enough for one exclusion.
+const callsToExclude = 6
 
 // exclusionLog is the log of a client whose service has two instances.
 type exclusionLog struct {
@@ -52,7 +52,8 @@ func (l *exclusionLog) take() int {
 
 func (f *fixture) logExclusions(addr string) *exclusionLog {
 	f.register("a", addr)
-	f.register("b", addr)
+	// An exclusion needs another instance that has not failed. This one gets no calls until then.
+	f.register("b", addr, registry.WithHealth(registry.Degraded))
 
 	log := new(exclusionLog)
 	logger := slog.New(slog.NewTextHandler(log, nil))

@@ -1,8 +1,8 @@
 //! Picks a service instance for each call. Performs no I/O: the caller supplies the time and the random generator.
 //!
-//! Instances are filtered first by health (`Up`, or `Degraded` if none is up) and then by zone. Instances ejected for
-//! repeated failures are skipped, and the policy picks among the rest. If fewer than half of the instances are usable,
-//! health is ignored so that the few healthy ones are not overloaded.
+//! Instances are filtered by health (`Up`, or `Degraded` if none is up), then by their ejections for repeated failures,
+//! and then by zone. The policy picks among the rest. If fewer than half of the instances are usable, health is ignored
+//! so that the few healthy ones are not overloaded.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -53,7 +53,7 @@ const OLD_LATENCY_WEIGHT_MAX: f64 = 0.8;
 /// Each further ejection of an instance lasts longer by this time, up to [`EJECTION_MAX`].
 const EJECTION_FIRST: Duration = Duration::from_secs(30);
 const EJECTION_MAX: Duration = Duration::from_secs(300);
-/// At most one in this many instances is ejected at a time.
+/// A low rate of success ejects an instance only while fewer than one in this many are ejected.
 const INSTANCES_PER_EJECTION: usize = 10;
 
 /// Period over which the rates of success are compared.
@@ -94,6 +94,8 @@ struct InstanceStats {
     /// When the last call to this instance ended.
     last_call: Option<BootInstant>,
     failures: u32,
+    /// Unlike `failures`, an ejection doesn't reset it.
+    has_last_call_failed: bool,
     ejections: u32,
     ejected_until: Option<BootInstant>,
     /// Current weight in the smooth weighted round robin.
@@ -109,6 +111,7 @@ impl InstanceStats {
             latency: 0.0,
             last_call: None,
             failures: 0,
+            has_last_call_failed: false,
             ejections: 0,
             ejected_until: None,
             current: 0,
@@ -118,6 +121,11 @@ impl InstanceStats {
 
     fn is_ejected(&self, now: BootInstant) -> bool {
         self.ejected_until.is_some_and(|until| now < until)
+    }
+
+    /// An old failure says nothing, as for an instance in another zone that has had no calls since.
+    fn is_failing(&self, now: BootInstant) -> bool {
+        self.has_last_call_failed && self.last_call.is_some_and(|at| now.since(at) < EJECTION_FIRST)
     }
 
     /// Returns the weight of the last measured latency, which decays from 1 to 0.
@@ -146,10 +154,13 @@ impl InstanceStats {
         self.failures = 0;
     }
 
-    fn record_failure(&mut self, latency: Duration) {
+    fn record_failure(&mut self, latency: Duration, now: BootInstant) {
         // A quick failure does not prove that the instance is fast, but a timeout proves that it is slow.
         self.latency = self.latency.max(latency.as_secs_f64());
-        self.failures += 1;
+        // Calls that were still open at an ejection don't count towards the next one.
+        if !self.is_ejected(now) {
+            self.failures = self.failures.saturating_add(1);
+        }
     }
 }
 
@@ -220,6 +231,11 @@ impl Picker {
         if is_below_half { possible } else { usable }
     }
 
+    fn not_ejected(&self, mut indexes: Vec<usize>, now: BootInstant) -> Vec<usize> {
+        indexes.retain(|index| !self.hosts[*index].is_ejected(now));
+        indexes
+    }
+
     /// Narrows `usable` to the client's zone, provided that zone has enough instances to handle its share of the calls.
     fn by_zone(&self, usable: Vec<usize>, rng: &mut impl Rng) -> Vec<usize> {
         if self.zone.is_empty() || usable.len() < ZONE_INSTANCES_MIN {
@@ -248,11 +264,14 @@ impl Picker {
 
     /// Picks an instance, and counts the call as started. The key is used only by [`Policy::RingHash`].
     pub fn pick(&mut self, now: BootInstant, key: &[u8], rng: &mut impl Rng) -> Option<Instance> {
-        let usable = self.by_health();
-        let usable = self.by_zone(usable, rng);
-        let not_ejected: Vec<usize> =
-            usable.iter().copied().filter(|index| !self.hosts[*index].is_ejected(now)).collect();
-        let candidates = if not_ejected.is_empty() { usable } else { not_ejected };
+        let mut usable = self.not_ejected(self.by_health(), now);
+        if usable.is_empty() {
+            usable = self.not_ejected(self.with_health(&[Health::Degraded]), now);
+        }
+        if usable.is_empty() {
+            usable = self.by_health();
+        }
+        let candidates = self.by_zone(usable, rng);
 
         let chosen = self.choose(&candidates, key, now, rng)?;
         self.hosts[chosen].inflight += 1;
@@ -312,29 +331,45 @@ impl Picker {
 
     /// Records the end of a call to the instance. If the instance has restarted since, the result is ignored.
     pub fn done(&mut self, instance: &Instance, outcome: Outcome, latency: Duration, now: BootInstant) {
-        let may_eject = self.ejections_left(now) > 0 && self.hosts.len() > 1;
-        let is_same_instance = |host: &&mut InstanceStats| {
+        let is_same_instance = |host: &InstanceStats| {
             host.instance.id == instance.id && host.instance.incarnation == instance.incarnation
         };
-        let Some(host) = self.hosts.iter_mut().find(is_same_instance) else { return };
+        let Some(index) = self.hosts.iter().position(is_same_instance) else { return };
 
+        let host = &mut self.hosts[index];
         host.inflight = host.inflight.saturating_sub(1);
         host.window.calls += 1;
         match outcome {
             Outcome::Success => host.record_success(latency, now),
-            Outcome::Failure => {
-                host.record_failure(latency);
-                if host.failures >= FAILURES_MAX && may_eject {
-                    eject(host, now);
-                }
-            }
+            Outcome::Failure => host.record_failure(latency, now),
         }
-
+        host.has_last_call_failed = outcome == Outcome::Failure;
         host.last_call = Some(now);
+
+        if host.failures >= FAILURES_MAX {
+            self.eject_if_others_work(index, now);
+        }
         self.evaluate_window(now);
     }
 
-    /// Returns how many more instances may be ejected. Even a small service allows one ejection.
+    /// Ejects a failing instance if another one can take its calls. If all fail, the cause is probably a shared one, such
+    /// as their database or an overload, so all ejections end.
+    fn eject_if_others_work(&mut self, index: usize, now: BootInstant) {
+        let eligible = [self.by_health(), self.with_health(&[Health::Degraded])].concat();
+        let remaining = self.not_ejected(eligible, now);
+        if remaining.iter().any(|other| !self.hosts[*other].is_failing(now)) {
+            eject(&mut self.hosts[index], now);
+            return;
+        }
+
+        for host in &mut self.hosts {
+            host.ejected_until = None;
+            // Otherwise the first instance to recover would get the others ejected by their next failure.
+            host.failures = 0;
+        }
+    }
+
+    /// Returns how many more outliers may be ejected. Even a small service allows one ejection.
     fn ejections_left(&self, now: BootInstant) -> usize {
         let ejected_max = (self.hosts.len() / INSTANCES_PER_EJECTION).max(1);
         let ejected = self.hosts.iter().filter(|host| host.is_ejected(now)).count();
@@ -546,14 +581,48 @@ mod tests {
     }
 
     #[test]
-    fn lb_7_five_consecutive_failures_eject_an_instance_up_to_the_ejection_limit() {
+    fn lb_7_every_failing_instance_is_avoided_while_another_works() {
+        const POLICIES: [Policy; 4] =
+            [Policy::RoundRobin, Policy::WeightedRandom, Policy::P2c, Policy::RingHash];
+        for (seed, policy) in (0..100).zip(POLICIES.into_iter().cycle()) {
+            let mut rng = StdRng::seed_from_u64(seed);
+            let count = rng.random_range(2..12);
+            let hanging = rng.random_range(1..count);
+            // The working instances may all be degraded, or in another zone.
+            let health = if rng.random() { Health::Up } else { Health::Degraded };
+            let zone = if rng.random() { "own" } else { "other" };
+            let mut engine = Picker::new(policy, "own".into());
+            engine.set((0..count).map(|n| match n < hanging {
+                true => Instance::new("s", "hangs:1").id(format!("{n}")).zone("own"),
+                false => Instance::new("s", "works:1").id(format!("{n}")).zone(zone).health(health),
+            }));
+
+            let mut failures = 0;
+            for call in 0..200_u8 {
+                let instance = engine.pick(at(0), &[call], &mut rng).unwrap();
+                let outcome = if instance.host == "hangs" { Outcome::Failure } else { Outcome::Success };
+                failures += u32::from(outcome == Outcome::Failure);
+                engine.done(&instance, outcome, Duration::ZERO, at(0));
+            }
+            assert!(failures <= hanging * FAILURES_MAX, "seed={seed} failures={failures}");
+        }
+    }
+
+    #[test]
+    fn lb_7_no_instance_stays_ejected_once_all_have_failed() {
         let mut engine = engine(Policy::RoundRobin, &[1, 1, 1]);
-        for id in ["0", "1"] {
+        for id in ["0", "1", "2", "0", "1"] {
             (0..5).for_each(|_| done(&mut engine, id, Outcome::Failure, Duration::ZERO, at(0)));
         }
-        let chosen = picks(&mut engine, 20);
-        assert_eq!(share(&chosen, "0"), 0);
-        assert_eq!(share(&chosen, "1"), 10, "only one instance may be ejected at a time");
+        assert_eq!(picks(&mut engine, 3), ["0", "1", "2"]);
+    }
+
+    #[test]
+    fn lb_7_the_first_ejection_lasts_30_s_however_many_open_calls_fail() {
+        let mut engine = engine(Policy::RoundRobin, &[1, 1, 1]);
+        (0..50).for_each(|_| done(&mut engine, "0", Outcome::Failure, Duration::ZERO, at(0)));
+        assert_eq!(share(&picks(&mut engine, 20), "0"), 0);
+
         let mut rng = StdRng::seed_from_u64(1);
         let later: Vec<_> = (0..9).filter_map(|_| engine.pick(at(30), b"", &mut rng)).map(|i| i.id).collect();
         assert!(share(&later, "0") > 0, "the ejection ends after 30 s");
