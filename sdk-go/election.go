@@ -67,9 +67,9 @@ func (c *Client) shouldCampaignAgain(name string, won time.Time, err, loss error
 		return false
 	case errors.Is(loss, store.SessionLost):
 		// The session has logged the loss.
-	case isLoss(loss):
+	case store.IsLoss(loss):
 		logger.Warn("leadership lost, campaigning again")
-	case store.OutageSince(explainedSince):
+	case store.OutageSince(explainedSince), store.IsRefusal(err):
 		logger.Warn("work of the leader failed during an outage, campaigning again")
 	default:
 		logger.Error("work of the leader failed, and this process campaigns no more")

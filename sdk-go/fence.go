@@ -120,7 +120,7 @@ func (f *Fence) watchKey() *time.Timer {
 func (f *Fence) awaitLoss() error {
 	// A new read keeps the store from replaying all changes since the creation of the key.
 	for {
-		response, err := when(f.holds()).do(clientv3.OpGet(f.key, clientv3.WithCountOnly())).commit(f.valid, f.session)
+		response, err := when(f.holds()).do(clientv3.OpGet(f.key, clientv3.WithCountOnly())).commitAs(f.valid, f)
 		if err != nil {
 			return err
 		}
@@ -138,7 +138,7 @@ func (f *Fence) awaitLoss() error {
 // A key that is missing after a lost response counts as held, because an earlier attempt has most likely deleted it.
 func (f *Fence) deleteKey(ctx context.Context, others ...clientv3.Op) (wasHeld bool, err error) {
 	lostBefore := f.session.Store().LostResponses()
-	response, err := when(f.holds()).do(others...).do(clientv3.OpDelete(f.key)).commit(ctx, f.session)
+	response, err := when(f.holds()).do(others...).do(clientv3.OpDelete(f.key)).commitAs(ctx, f)
 	if err != nil {
 		return false, err
 	}

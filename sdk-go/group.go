@@ -31,7 +31,7 @@ type group struct {
 	session *store.Session
 	view    *store.View
 
-	// backoff and retries belong to the claims that a full store rejects.
+	// backoff and retries belong to the claims that the store rejects.
 	backoff store.Backoff
 	retries store.RetryLog
 }
@@ -137,10 +137,10 @@ func (g *group) owns(claim *mvccpb.KeyValue) (bool, error) {
 // tryClaim sends a claim, and waits for a change: its own, or the one that made it fail.
 func (g *group) tryClaim(ctx context.Context, claim change) error {
 	_, err := claim.commit(ctx, g.session)
-	// A full store must not cost the claims that are held.
-	if isFull(err) {
+	// Neither a full store nor a refusal may cost the claims that are held.
+	if isFull(err) || store.IsRefusal(err) {
 		g.retries.Failed(g.session.Store().Logger(), g.name, "tick or partition was not claimed", err)
-		return g.awaitChange(ctx, g.backoff.Next())
+		return g.awaitChange(ctx, g.backoff.NextAfter(err))
 	}
 	if err != nil {
 		return err

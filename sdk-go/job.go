@@ -100,7 +100,7 @@ func (c *Client) Every(
 	}
 	announceJob(c.store, name)
 
-	err := c.persist(ctx, name, func() error { return j.serve(untraced(ctx)) })
+	err := c.persist(ctx, name, &j.acceptance, func() error { return j.serve(untraced(ctx)) })
 	c.logEnd(ctx, name, err)
 	return err
 }
@@ -113,6 +113,8 @@ type job struct {
 	name   string
 	keys   jobKeys
 	work   func(context.Context, *Tick) error
+
+	acceptance store.Acceptance
 
 	schedule  *schedule.Schedule
 	timeZone  string
@@ -170,6 +172,8 @@ func (j *job) serve(ctx context.Context) error {
 	}
 	defer g.leave()
 	defer g.view.Close()
+	j.acceptance.Record()
+
 	claiming, cancel := store.Join(ctx, g.session.Context())
 	defer cancel()
 

@@ -168,7 +168,7 @@ func (c *Client) WithLock(
 func (c *Client) acquire(ctx context.Context, q *queue) (holder *waiter, err error) {
 	ctx, cancel := q.limitWait(ctx)
 	defer cancel()
-	err = c.persist(ctx, q.name, func() error {
+	err = c.persist(ctx, q.name, &q.acceptance, func() error {
 		holder, err = c.inPrivateSession(ctx, *q, (*queue).acquire)
 		return err
 	})

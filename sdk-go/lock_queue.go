@@ -25,6 +25,8 @@ type queue struct {
 	gates      *gates
 	// private is set if the session ends with this lock (M-13).
 	private *privateLease
+	// acceptance lasts through all sessions of a lock or a candidate.
+	acceptance store.Acceptance
 }
 
 // position is the result of one read of a queue.
@@ -239,7 +241,7 @@ func (w *waiter) wait(ctx context.Context, joined *etcdserverpb.RangeResponse, r
 // readPosition reads the key and its predecessor at one revision, so a missing predecessor proves the lock (M-5).
 func (w *waiter) readPosition(ctx context.Context) (position, error) {
 	newestAhead := append(clientv3.WithLastCreate(), clientv3.WithMaxCreateRev(w.created-1))
-	response, err := when(w.holds()).do(clientv3.OpGet(w.queue.name+"/", newestAhead...)).commit(ctx, w.session)
+	response, err := when(w.holds()).do(clientv3.OpGet(w.queue.name+"/", newestAhead...)).commitAs(ctx, w.Fence)
 	if err != nil {
 		return position{}, err
 	}
@@ -257,7 +259,7 @@ func (w *waiter) waitLockDelay(ctx context.Context, lease clientv3.LeaseID) erro
 		if err == nil && left < 0 {
 			return store.Sleep(ctx, w.queue.lockDelay)
 		}
-		if !store.IsTransient(err) {
+		if !store.IsTransient(err) && !store.IsRefusal(err) {
 			return err
 		}
 		if err := backoff.Wait(ctx); err != nil {

@@ -79,7 +79,7 @@ func (w *waiter) release(ctx context.Context) (wasHeld bool, err error) {
 	if w.isReleased.Swap(true) {
 		return false, nil
 	}
-	wasLost := isLoss(w.Check())
+	wasLost := store.IsLoss(w.Check())
 	w.stop()
 	w.unlist()
 

@@ -6,6 +6,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -74,6 +75,59 @@ func TestC17_RecipesOutlastALatePasswordFile(t *testing.T) {
 	}
 
 	l.expect(os.WriteFile(l.file, []byte("new"), 0o600), nil)
+	l.succeeds(observer.Next(l.ctx))
+}
+
+func TestC17_W2_OnlyARefusalOfTheFirstAttemptEndsARecipe(t *testing.T) {
+	l := newLoginTest(t)
+	l.succeeds(l.root.AuthEnable(l.ctx))
+	var running, ticks, ended atomic.Int64
+	hold := func(ctx context.Context) error {
+		running.Add(1)
+		defer running.Add(-1)
+		<-ctx.Done()
+		return ctx.Err()
+	}
+
+	ttl := WithTTL(5 * time.Second)
+	recipes := []func(context.Context, string) error{
+		func(ctx context.Context, folder string) error {
+			return l.Lead(ctx, folder+"lead", func(ctx context.Context, _ *Leadership) error { return hold(ctx) }, ttl)
+		},
+		func(ctx context.Context, folder string) error {
+			return l.Shards(ctx, folder+"group", 1, func(ctx context.Context, _ *Partition) error { return hold(ctx) }, ttl)
+		},
+		func(ctx context.Context, folder string) error {
+			return l.Every(ctx, folder+"job", "1s", func(context.Context, *Tick) error {
+				ticks.Add(1)
+				return nil
+			}, ttl)
+		},
+	}
+	for _, recipe := range recipes {
+		l.expect(recipe(l.ctx, "other/"), ErrPermissionDenied)
+		l.start(func(ctx context.Context) error {
+			defer ended.Add(1)
+			return recipe(ctx, "e/")
+		})
+	}
+	observer, err := l.Observe(l.ctx, "e/observed")
+	l.expect(err, nil)
+	defer observer.Close()
+	l.succeeds(observer.Next(l.ctx))
+	allWork := func() bool { return running.Load() == 2 && ticks.Load() > 0 }
+	l.until("the first work", allWork)
+
+	l.succeeds(l.root.UserRevokeRole(l.ctx, "app", "app"))
+	l.until("the deadline of the holders", func() bool { return running.Load() == 0 })
+	l.succeeds(l.root.Put(l.ctx, "e/observed/1", ""))
+	ticks.Store(0)
+	l.succeeds(l.root.UserGrantRole(l.ctx, "app", "app"))
+
+	l.until("new work", func() bool { return allWork() || ended.Load() > 0 })
+	if ended.Load() > 0 {
+		t.Fatal("a missing role has ended a recipe")
+	}
 	l.succeeds(observer.Next(l.ctx))
 }
 

@@ -52,20 +52,17 @@ func nilWork(name string) error {
 	return store.Invalid("work is nil, pass a function name=%q", name)
 }
 
-// isLoss reports whether an error means that a session or a key was lost.
-func isLoss(err error) bool {
-	code := store.CodeOf(err)
-	return code == store.SessionLost || code == store.NotHeld || code == store.NotLeader
-}
-
 // persist repeats attempt after each loss and each outage, until ctx ends or the client is closed (C-14).
-func (c *Client) persist(ctx context.Context, name string, attempt func() error) error {
+func (c *Client) persist(ctx context.Context, name string, acceptance *store.Acceptance, attempt func() error) error {
 	var backoff store.Backoff
 	var retries store.RetryLog
 	for {
 		started := time.Now()
 		err := attempt()
-		if !isLoss(err) && !store.IsOutage(err) {
+		if err == nil {
+			acceptance.Record()
+		}
+		if !acceptance.Outlasts(err) {
 			return err
 		}
 		if ctx.Err() != nil {
@@ -77,7 +74,7 @@ func (c *Client) persist(ctx context.Context, name string, attempt func() error)
 			retries.Succeeded()
 		}
 		retries.Failed(c.store.Logger(), name, "wait was interrupted", err)
-		if err := c.pause(ctx, backoff.Next()); err != nil {
+		if err := c.pause(ctx, backoff.NextAfter(err)); err != nil {
 			return err
 		}
 	}
@@ -168,6 +165,12 @@ func (c change) commit(ctx context.Context, session *store.Session) (*clientv3.T
 	return response.Txn(), err
 }
 
+// commitAs is like commit, for the owner of a key. The store has accepted it, so a refusal is an outage (C-17).
+func (c change) commitAs(ctx context.Context, owner *Fence) (*clientv3.TxnResponse, error) {
+	response, err := owner.session.DoThroughRefusals(ctx, owner.key, clientv3.OpTxn(c.when, c.then, c.orElse))
+	return response.Txn(), err
+}
+
 // commitInTime gives up after the request timeout.
 func (c change) commitInTime(ctx context.Context, session *store.Session) (*clientv3.TxnResponse, error) {
 	response, err := session.Store().Do(store.Idempotent(ctx), clientv3.OpTxn(c.when, c.then, c.orElse))
@@ -224,7 +227,7 @@ func byCreation(a, b *mvccpb.KeyValue) int {
 
 // awaitDeletion returns when a key was deleted after a revision, or a compaction may have hidden that.
 func awaitDeletion(ctx context.Context, session *store.Session, key string, after int64) error {
-	watch, err := session.Store().Watch(ctx, store.Key(key), store.WatchOptions{From: after + 1, NoPut: true})
+	watch, err := session.Store().Watch(ctx, store.Key(key), store.WatchOptions{From: after + 1, NoPut: true, FollowsRead: true})
 	if err != nil {
 		return session.OrLost(err)
 	}

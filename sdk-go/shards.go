@@ -72,7 +72,7 @@ func (c *Client) Shards(
 		}
 	}
 
-	err := c.persist(ctx, name, func() error { return s.serve(untraced(ctx)) })
+	err := c.persist(ctx, name, &s.acceptance, func() error { return s.serve(untraced(ctx)) })
 	c.logEnd(ctx, name, err)
 	s.leaving.Wait()
 	return err
@@ -88,6 +88,8 @@ type shards struct {
 	keys  []string
 	ttl   time.Duration
 	work  func(context.Context, *Partition) error
+
+	acceptance store.Acceptance
 
 	// working is full for each partition whose work runs, also under a claim that is lost (G-3).
 	working []chan struct{}
@@ -112,6 +114,8 @@ func (s *shards) serve(ctx context.Context) error {
 		return err
 	}
 	defer g.view.Close()
+	s.acceptance.Record()
+
 	claiming, cancel := store.Join(ctx, g.session.Context())
 	defer cancel()
 	claiming, fail := context.WithCancelCause(claiming)

@@ -3,7 +3,7 @@
 //! In a row, a stamp is `time be48 | uv(4 * length of user + address family) | address | user`. The family is 0 for no
 //! address, 1 for IPv4 and 2 for IPv6.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
 use bytes::{Buf, BufMut};
@@ -18,7 +18,8 @@ pub(crate) const TIME_BYTES: usize = 6;
 pub struct Stamp {
     /// Time at which the leader appended the log entry, in milliseconds since 1970.
     pub time_ms: u64,
-    /// Address of the client, or [`Self::NO_IP_ADDRESS`]; `None` if a member wrote, as for the expiry of a lease.
+    /// Address of the client, [`Self::NO_IP_ADDRESS`] or [`Self::DISCONNECTED`]; `None` if a member wrote, as for the
+    /// expiry of a lease.
     pub address: Option<IpAddr>,
     /// The authenticated user.
     pub user: Option<Arc<str>>,
@@ -27,16 +28,23 @@ pub struct Stamp {
 impl Stamp {
     /// Stands for the address of a client that has none, as on a Unix socket.
     pub const NO_IP_ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
+    /// Stands for the address of a client whose bound lease the leader ends, because its connection has closed.
+    pub const DISCONNECTED: IpAddr = IpAddr::V6(Ipv6Addr::UNSPECIFIED);
 
     /// Returns the IP address of the client, if there is one.
     pub fn ip_address(&self) -> Option<IpAddr> {
-        self.address.filter(|address| *address != Self::NO_IP_ADDRESS)
+        self.address.filter(|address| !address.is_unspecified())
     }
 
     /// Returns whether a member wrote the revision without a client's request. It may still have a user: the leader
     /// ends a bound lease in the name of the client that has disconnected.
     pub fn is_by_member(&self) -> bool {
-        self.address.is_none()
+        self.address.is_none() || self.is_disconnect()
+    }
+
+    /// Returns whether the revision ended a bound lease after its connection had closed.
+    pub fn is_disconnect(&self) -> bool {
+        self.address == Some(Self::DISCONNECTED)
     }
 
     pub(crate) fn encode(&self, buf: &mut Vec<u8>) {

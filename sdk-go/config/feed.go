@@ -99,7 +99,7 @@ func (f *feed) run(ctx context.Context) {
 			return
 		}
 
-		pause := f.backoff.Next()
+		pause := f.backoff.NextAfter(err)
 		switch {
 		case errors.Is(err, store.InvalidConfig):
 			f.send(ctx, update{tooLarge: err})

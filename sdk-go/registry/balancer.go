@@ -54,7 +54,8 @@ func (r Registry) Balancer(ctx context.Context, service string, policy Policy) (
 	if store.IsTransient(err) && r.store.IsLazy() && ctx.Err() != context.Canceled {
 		r.store.Logger().Warn("instances not read yet, retrying in the background", "service", service, "error", err)
 		unread = store.Errorf(store.Unavailable, "store has not responded yet, so no instance is known service=%q", service)
-		subscription = r.follow(r.store.UnreadView(r.layout.serviceKeys(service), r.layout.selection()))
+		view := r.store.UnreadView(r.layout.serviceKeys(service), r.layout.selection())
+		subscription = r.follow(r.newView(service, view), nil)
 	} else if err != nil {
 		return nil, err
 	}
@@ -94,7 +95,7 @@ func (b *Balancer) follow(ctx context.Context) {
 		case ctx.Err() != nil:
 			return
 		case err != nil:
-			// The cause may end, as a revoked permission can. Without a retry, calls would go to dead instances for ever.
+			// The cause may end, as an excess of records can. Without a retry, calls would go to dead instances for ever.
 			retryLog.Failed(b.store.Logger(), b.service, "service subscription failed", err)
 			b.explainUnread(err)
 			_ = backoff.Wait(ctx)

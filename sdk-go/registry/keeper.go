@@ -133,7 +133,7 @@ func (k *keeper) run(ctx context.Context) {
 			_ = backoff.Wait(ctx)
 		case err != nil:
 			k.retryLog.Failed(k.store.Logger(), k.name(), "registration failed", err)
-			_ = backoff.Wait(ctx)
+			_ = store.Sleep(ctx, backoff.NextAfter(err))
 		}
 	}
 }

@@ -62,6 +62,14 @@ func (l layout) allKeys() store.Keys {
 	return store.Prefix(l.prefix)
 }
 
+// keys returns the range of a service, or of all for an empty name.
+func (l layout) keys(service string) store.Keys {
+	if service == "" {
+		return l.allKeys()
+	}
+	return l.serviceKeys(service)
+}
+
 // names returns the service and the id, if this can be the key of a record.
 func (l layout) names(key string) (service, id string, ok bool) {
 	rest, hasPrefix := strings.CutPrefix(key, l.prefix)

@@ -2,7 +2,8 @@
 //
 // An instance stays registered for as long as its process runs: after an outage of any length, it is registered again.
 // Callers keep the last known instances while the store is unreachable. An instance that calls [Registration.Drain]
-// before it stops causes no failed calls.
+// before it stops causes no failed calls. If all instances of a service lose the store and expire, subscriptions and
+// balancers keep them for five minutes, or for FOLKMOOT_KEEP_EXPIRED_SECONDS.
 //
 // A registered instance can be dead: after its machine fails, the record stays until its TTL expires. A [Balancer]
 // therefore leaves out instances whose calls fail. The packages grpcresolver and httptransport use one for each call.

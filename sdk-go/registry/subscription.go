@@ -47,7 +47,7 @@ type Subscription struct {
 	end  context.CancelCauseFunc
 
 	mutex sync.Mutex
-	view  *store.View
+	view  *serviceView
 	// known has the instances by their keys.
 	known    map[string]*Instance
 	hasBegun bool
@@ -58,7 +58,7 @@ func (r Registry) Subscribe(ctx context.Context, service string) (*Subscription,
 	if err := r.checkService(service); err != nil {
 		return nil, err
 	}
-	return r.subscribe(ctx, r.layout.serviceKeys(service))
+	return r.subscribe(ctx, service)
 }
 
 // SubscribeAll is like [Registry.Subscribe], for all services of the namespace.
@@ -66,21 +66,21 @@ func (r Registry) SubscribeAll(ctx context.Context) (*Subscription, error) {
 	if err := r.check(); err != nil {
 		return nil, err
 	}
-	return r.subscribe(ctx, r.layout.allKeys())
+	return r.subscribe(ctx, "")
 }
 
-func (r Registry) subscribe(ctx context.Context, keys store.Keys) (*Subscription, error) {
-	view, err := r.store.OpenView(ctx, keys, r.layout.selection())
+func (r Registry) subscribe(ctx context.Context, service string) (*Subscription, error) {
+	view, records, err := r.openView(ctx, service)
 	if err != nil {
 		return nil, err
 	}
-	return r.follow(view), nil
+	return r.follow(view, records), nil
 }
 
-func (r Registry) follow(view *store.View) *Subscription {
+func (r Registry) follow(view *serviceView, records []*store.KeyValue) *Subscription {
 	s := &Subscription{registry: r, view: view, known: map[string]*Instance{}}
 	s.life, s.end = context.WithCancelCause(r.store.Context())
-	s.apply(store.ViewEvent{Put: view.Values()})
+	s.apply(store.ViewEvent{Put: records})
 	return s
 }
 
@@ -113,15 +113,15 @@ func (s *Subscription) poll() (Event, <-chan struct{}, error) {
 	for s.life.Err() == nil {
 		if !s.hasBegun {
 			s.hasBegun = true
-			return Event{Kind: Snapshot, Added: s.instances(), Revision: s.view.Revision()}, nil, nil
+			return Event{Kind: Snapshot, Added: s.instances(), Revision: s.view.registered.Revision()}, nil, nil
 		}
 
-		change, hasChange, err := s.view.Poll()
+		change, hasChange, err := s.view.poll(s.life)
 		switch {
 		case err != nil:
 			return Event{}, nil, err
 		case !hasChange:
-			return Event{}, s.view.Ready(), nil
+			return Event{}, s.view.registered.Ready(), nil
 		case change.Kind == store.Stale:
 			return Event{Kind: Stale}, nil, nil
 		case change.Kind == store.Fresh:
@@ -188,7 +188,7 @@ func (s *Subscription) Skipped() uint64 {
 	}
 	s.mutex.Lock()
 	defer s.mutex.Unlock()
-	return s.view.Skipped()
+	return s.view.registered.Skipped()
 }
 
 // Close ends the subscription. A waiting Next returns [folkmoot.ErrClosed].
@@ -199,7 +199,7 @@ func (s *Subscription) Close() {
 	s.end(store.Errorf(store.Closed, "subscription is closed"))
 	s.mutex.Lock()
 	defer s.mutex.Unlock()
-	s.view.Close()
+	s.view.close()
 }
 
 func (s *Subscription) isZero() bool { return s == nil || s.view == nil }

@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use rand::RngExt as _;
 use tokio::runtime::Handle;
+use tokio::time::Instant;
 
+use crate::error::Error;
 use crate::runtime;
 
 const FIRST: Duration = Duration::from_millis(50);
@@ -13,14 +15,29 @@ const MOST: Duration = Duration::from_secs(5);
 const DOUBLINGS_MAX: u32 = 20;
 /// A pause takes at most this part of the TTL of a lease.
 const TTL_DIVISOR: u32 = 10;
+/// A pause grows by this part of the time for which the store has refused the attempts, so that work resumes soon
+/// after a short refusal.
+const REFUSAL_DIVISOR: u32 = 8;
+const REFUSAL_PAUSE_FIRST: Duration = Duration::from_millis(200);
+const REFUSAL_PAUSE_MAX: Duration = Duration::from_secs(60);
+/// An attempt that lasts longer was accepted, so the next refusal starts with short pauses again.
+const REFUSED_WITHIN: Duration = Duration::from_secs(10);
 
 /// Exponential backoff with full jitter. The maximum wait starts at `first` and doubles with each attempt, up to
 /// `most`.
 #[derive(Clone, Debug)]
-pub(crate) struct Backoff {
+pub struct Backoff {
     first: Duration,
     most: Duration,
     attempt: u32,
+    refusals: Option<Refusals>,
+}
+
+/// A series of attempts that the store has refused.
+#[derive(Clone, Copy, Debug)]
+struct Refusals {
+    since: Instant,
+    retry_at: Instant,
 }
 
 impl Default for Backoff {
@@ -30,12 +47,12 @@ impl Default for Backoff {
 }
 
 impl Backoff {
-    pub fn new(first: Duration, most: Duration) -> Self {
-        Self { first, most, attempt: 0 }
+    pub(crate) fn new(first: Duration, most: Duration) -> Self {
+        Self { first, most, attempt: 0, refusals: None }
     }
 
     /// Returns a backoff that leaves many attempts within the TTL of a lease.
-    pub fn within_ttl(ttl: Duration) -> Self {
+    pub(crate) fn within_ttl(ttl: Duration) -> Self {
         Self::new(FIRST, (ttl / TTL_DIVISOR).clamp(FIRST, MOST))
     }
 
@@ -46,27 +63,52 @@ impl Backoff {
     }
 
     /// Returns the next wait, a random time up to the bound, and doubles the bound.
-    pub fn next(&mut self) -> Duration {
+    pub(crate) fn next(&mut self) -> Duration {
         let bound = self.bound();
         self.attempt = self.attempt.saturating_add(1);
         bound.mul_f64(rand::rng().random_range(0.0..=1.0))
     }
 
+    /// Returns the wait after `error`. A lasting refusal needs an operator, so its waits grow to a minute (C-17).
+    pub fn next_after(&mut self, error: &Error) -> Duration {
+        if !error.is_refusal() {
+            return self.next();
+        }
+
+        let now = Instant::now();
+        let ongoing = self.refusals.filter(|refusals| now <= refusals.retry_at + REFUSED_WITHIN);
+        let since = ongoing.map_or(now, |refusals| refusals.since);
+        let bound = (REFUSAL_PAUSE_FIRST + (now - since) / REFUSAL_DIVISOR).min(REFUSAL_PAUSE_MAX);
+        let pause = rand::random_range(bound / 2..=bound);
+
+        self.refusals = Some(Refusals { since, retry_at: now + pause });
+        pause
+    }
+
     /// Resets the bound to `first`, after a success.
-    pub fn reset(&mut self) {
+    pub(crate) fn reset(&mut self) {
         self.attempt = 0;
+        self.refusals = None;
     }
 
     /// Sleeps until the next attempt is due.
-    pub async fn wait(&mut self) {
-        let pause = self.next();
-        let sleep = async { tokio::time::sleep(pause).await };
-        // Recipes may be polled outside of tokio.
-        match Handle::try_current().or_else(|_| runtime::private()) {
-            Ok(handle) => runtime::within(&handle, sleep).await,
-            // Without any runtime there is no timer, so the thread itself sleeps.
-            Err(_) => std::thread::sleep(pause),
-        }
+    pub(crate) async fn wait(&mut self) {
+        sleep(self.next()).await;
+    }
+
+    /// Sleeps for [`Self::next_after`].
+    pub async fn wait_after(&mut self, error: &Error) {
+        sleep(self.next_after(error)).await;
+    }
+}
+
+async fn sleep(pause: Duration) {
+    let sleep = async { tokio::time::sleep(pause).await };
+    // Recipes may be polled outside of tokio.
+    match Handle::try_current().or_else(|_| runtime::private()) {
+        Ok(handle) => runtime::within(&handle, sleep).await,
+        // Without any runtime there is no timer, so the thread itself sleeps.
+        Err(_) => std::thread::sleep(pause),
     }
 }
 

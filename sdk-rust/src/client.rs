@@ -392,6 +392,7 @@ impl ClientBuilder {
         if let Some(bytes) = environment::view_bytes_max()? {
             options.view_bytes_max = bytes;
         }
+        options.keep_expired = environment::keep_expired()?;
 
         let endpoints = endpoints_or(endpoints, || std::env::var(ENDPOINTS_VARIABLE).ok())?;
         options.endpoints = parse_endpoints(&endpoints, options.tls.is_some())?;

@@ -8,11 +8,13 @@ use folkmoot_proto::etcdserverpb::watch_request::RequestUnion;
 use futures_util::{FutureExt as _, StreamExt as _, stream};
 use tonic::Code;
 
+#[doc(hidden)]
+pub use crate::backoff::Backoff;
 use crate::client::Client;
 use crate::error::{Error, ErrorKind, Result};
 use crate::kv::Keys;
 #[doc(hidden)]
-pub use crate::outage::is_outage;
+pub use crate::outage::{Acceptance, is_outage};
 #[doc(hidden)]
 pub use crate::transport::options::PasswordSource;
 #[doc(hidden)]

@@ -1,7 +1,9 @@
 //! Defaults from the environment variables that the command line reads too (C-12).
 
+use std::time::Duration;
+
 use crate::error::{Error, Result};
-use crate::transport::options::{BindLeases, Password};
+use crate::transport::options::{BindLeases, KEEP_EXPIRED_MAX, Password};
 use crate::transport::tls::Tls;
 
 /// Returns the variable `FOLKMOOT_<name>`. An empty one counts as unset.
@@ -62,6 +64,18 @@ pub(crate) fn view_bytes_max() -> Result<Option<usize>> {
         Ok(bytes) if bytes >= BYTES_MIN => Ok(Some(bytes)),
         _ => Err(Error::invalid(format!(
             "invalid FOLKMOOT_MAX_VIEW_BYTES, expected a number from {BYTES_MIN} value={text:?}"
+        ))),
+    }
+}
+
+/// Parses `FOLKMOOT_KEEP_EXPIRED_SECONDS`.
+pub(crate) fn keep_expired() -> Result<Duration> {
+    let Some(text) = variable("KEEP_EXPIRED_SECONDS") else { return Ok(KEEP_EXPIRED_MAX) };
+    let seconds_max = KEEP_EXPIRED_MAX.as_secs();
+    match text.parse() {
+        Ok(seconds) if seconds <= seconds_max => Ok(Duration::from_secs(seconds)),
+        _ => Err(Error::invalid(format!(
+            "invalid FOLKMOOT_KEEP_EXPIRED_SECONDS, expected a number from 0 to {seconds_max} value={text:?}"
         ))),
     }
 }

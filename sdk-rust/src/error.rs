@@ -128,7 +128,7 @@ struct Details {
     message: String,
     endpoint: Option<String>,
     maybe_applied: Option<bool>,
-    awaits_rotation: bool,
+    was_accepted: bool,
     source: Option<Arc<dyn std::error::Error + Send + Sync>>,
 }
 
@@ -150,7 +150,7 @@ impl Error {
             message: message.into(),
             endpoint: None,
             maybe_applied: None,
-            awaits_rotation: false,
+            was_accepted: false,
             source: None,
         }))
     }
@@ -195,19 +195,25 @@ impl Error {
         self
     }
 
-    /// Marks a refused login that a change of the password file or of the store can mend (C-17).
-    pub(crate) fn awaiting_rotation(mut self) -> Self {
-        self.0.awaits_rotation = true;
+    /// Marks the refusal of a login or certificate by a store that has accepted this client before (C-17).
+    pub(crate) fn after_acceptance(mut self) -> Self {
+        self.0.was_accepted = true;
         self
     }
 
-    pub(crate) fn awaits_rotation(&self) -> bool {
-        self.0.awaits_rotation
+    pub(crate) fn was_accepted(&self) -> bool {
+        self.0.was_accepted
+    }
+
+    /// Returns whether the store has refused the client's credentials, or denied it a permission.
+    #[doc(hidden)]
+    pub fn is_refusal(&self) -> bool {
+        self.was_accepted() || matches!(self.kind(), ErrorKind::AuthFailed | ErrorKind::PermissionDenied)
     }
 
     /// Returns whether long-lived work repeats the call.
     pub(crate) fn is_temporary(&self) -> bool {
-        self.is_retryable() || self.awaits_rotation()
+        self.is_retryable() || self.was_accepted()
     }
 
     pub(crate) fn caused_by(mut self, source: impl std::error::Error + Send + Sync + 'static) -> Self {

@@ -6,7 +6,7 @@
 
 mod log;
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -18,8 +18,8 @@ use crate::error::{Error, ErrorKind, Result};
 /// Time after which a request is evidence of an outage, even if it succeeds or is cancelled.
 const SLOW_REQUEST: Duration = Duration::from_millis(500);
 
-/// Returns whether a call failed because the store is unavailable, full or replaced, or because a password is
-/// being rotated, so that it may succeed later.
+/// Returns whether a call failed because the store is unavailable, full or replaced, or no longer accepts the
+/// client's credentials, so that it may succeed later.
 pub fn is_outage(error: &Error) -> bool {
     match error.kind() {
         ErrorKind::Unavailable
@@ -30,8 +30,35 @@ pub fn is_outage(error: &Error) -> bool {
         | ErrorKind::ClusterReset => true,
         // gRPC also has this code for a message that is too large, and will stay so.
         ErrorKind::ResourceExhausted => !error.message().starts_with("grpc:"),
-        ErrorKind::AuthFailed => error.awaits_rotation(),
+        ErrorKind::AuthFailed => error.was_accepted(),
         _ => false,
+    }
+}
+
+/// Returns whether the error means that a session, a lock or a leadership was lost.
+pub(crate) fn is_loss(error: &Error) -> bool {
+    matches!(error.kind(), ErrorKind::SessionLost | ErrorKind::NotHeld | ErrorKind::NotLeader)
+}
+
+/// Whether the store has accepted one piece of long-running work. Until then a refusal is most likely a mistake, and
+/// ends the work. Afterwards it is an outage (C-17).
+#[derive(Debug, Default)]
+pub struct Acceptance(AtomicBool);
+
+impl Acceptance {
+    /// Records that the store has served the work.
+    pub fn record(&self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns whether the work tries again after `error`: a loss, an outage, or a refusal after its acceptance.
+    pub fn outlasts(&self, error: &Error) -> bool {
+        // Only accepted work has anything to lose.
+        if is_loss(error) {
+            self.record();
+            return true;
+        }
+        is_outage(error) || (error.is_refusal() && self.0.load(Ordering::Relaxed))
     }
 }
 
@@ -50,6 +77,13 @@ fn with_last<T>(access: impl FnOnce(&AtomicU64) -> T) -> T {
 pub(crate) fn record() {
     let now = BootInstant::now().as_nanos();
     with_last(|last| last.fetch_max(now, Ordering::AcqRel));
+}
+
+/// Records a refusal as an outage. A leader was accepted, so a refusal explains a failure of its work.
+pub(crate) fn record_if_refusal(error: &Error) {
+    if error.is_refusal() {
+        record();
+    }
 }
 
 /// Returns whether the store has failed this process at or after `time`.

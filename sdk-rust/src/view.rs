@@ -15,6 +15,7 @@ use crate::backoff::Backoff;
 use crate::client::Client;
 use crate::error::{Error, ErrorKind, Result};
 use crate::kv::{KeyValue, Keys};
+use crate::outage::RetryLog;
 use crate::runtime;
 use crate::scan;
 use crate::selection::{Selection, SmallValues};
@@ -288,6 +289,7 @@ impl PrefixView {
     /// Reads a new snapshot, and retries until the store answers or there is an event to deliver.
     async fn resync(&mut self) -> Result<()> {
         let mut backoff = Backoff::default();
+        let mut retry_log = RetryLog::default();
         loop {
             match self.snapshot().await {
                 Ok(change) => {
@@ -296,14 +298,20 @@ impl PrefixView {
                     }
                     return Ok(());
                 }
-                Err(error) if error.is_temporary() || error.kind() == ErrorKind::ClusterReset => {
+                Err(error)
+                    if error.is_temporary()
+                        || error.is_refusal()
+                        || error.kind() == ErrorKind::ClusterReset =>
+                {
                     self.report_connection(false);
                     // Deliver the report first. The watcher is still missing, so a later call retries.
                     if !self.ready.is_empty() {
                         return Ok(());
                     }
                     let connections = self.client.connections()?;
-                    runtime::within(&connections.handle, backoff.wait()).await;
+                    let (first_key, _end) = self.keys.wire(self.client.keys());
+                    retry_log.failed(&String::from_utf8_lossy(&first_key), "view could not be read", &error);
+                    runtime::within(&connections.handle, backoff.wait_after(&error)).await;
                 }
                 Err(error) => return Err(error),
             }

@@ -9,6 +9,7 @@ use crate::client::Client;
 use crate::error::{Error, Result};
 use crate::kv::{Event, Header, Keys};
 use crate::namespace::Namespace;
+use crate::outage::Acceptance;
 use crate::watch_hub::queue::{Item, Pop, Queue};
 use crate::watch_hub::{Spec, Subscription};
 
@@ -211,7 +212,22 @@ impl WatchBuilder {
         let state = self.client.process_state()?;
         let (key, end) = self.keys.wire(self.client.keys());
         let WatchOptions { prev, no_puts, no_deletes, progress, fail_when_full, .. } = self.options;
-        let spec = Spec { key, end, prev, no_puts, no_deletes, progress, fail_when_full, revision_bytes_max };
+        let acceptance = Acceptance::default();
+        // Unless the caller has named the revision, it comes from a read of the same keys.
+        if self.options.from_revision.is_none() {
+            acceptance.record();
+        }
+        let spec = Spec {
+            key,
+            end,
+            prev,
+            no_puts,
+            no_deletes,
+            progress,
+            fail_when_full,
+            revision_bytes_max,
+            acceptance,
+        };
 
         let (batches_max, bytes_max) = self.options.buffer.unwrap_or((BATCHES_MAX, BYTES_MAX));
         let queue = Queue::new(batches_max, bytes_max, self.reports_connection);

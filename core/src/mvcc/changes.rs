@@ -28,6 +28,8 @@ const SEEK_WORK_BYTES: usize = 1024;
 const CHANGE_BYTES: usize = 128;
 /// The first scan of the `rev` rows gets one of this many parts of the work.
 const FIRST_SCAN_PARTS: usize = 16;
+/// A search for deletions among more revisions than this skips that scan, since they would hardly fill a page.
+const RECENT_REVISIONS: i64 = 256;
 
 /// Bounds of one page. A page makes progress whatever they are, and may exceed each size by one change.
 #[derive(Clone, Copy, Debug)]
@@ -40,11 +42,19 @@ pub struct PageLimits {
     pub work_bytes_max: usize,
     /// Length at which values are cut.
     pub value_bytes_max: usize,
+    /// Whether puts are left out.
+    pub only_deletions: bool,
 }
 
 impl Default for PageLimits {
     fn default() -> Self {
-        Self { count_max: 10_000, bytes_max: 4 << 20, work_bytes_max: 128 << 20, value_bytes_max: usize::MAX }
+        Self {
+            count_max: 10_000,
+            bytes_max: 4 << 20,
+            work_bytes_max: 128 << 20,
+            value_bytes_max: usize::MAX,
+            only_deletions: false,
+        }
     }
 }
 
@@ -106,8 +116,12 @@ impl Reader {
     ) -> Result<ChangesPage, Failure> {
         self.read_page(from.main, |view| {
             let from = from.max(Revision::start_of(view.compact_revision.max(0)));
-            let mut selection =
-                Selection { revisions: Vec::new(), next: from, count_max: limits.count_max.max(1) };
+            let mut selection = Selection {
+                revisions: Vec::new(),
+                next: from,
+                count_max: limits.count_max.max(1),
+                only_deletions: limits.only_deletions,
+            };
             if from.main <= view.revision {
                 selection.select(view, &Spans::new(ranges), limits.work_bytes_max)?;
             }
@@ -256,9 +270,14 @@ struct Selection {
     revisions: Vec<Revision>,
     next: Revision,
     count_max: usize,
+    only_deletions: bool,
 }
 
 impl Selection {
+    fn wants(&self, is_deletion: bool) -> bool {
+        is_deletion || !self.only_deletions
+    }
+
     fn room(&self) -> usize {
         self.count_max - self.revisions.len()
     }
@@ -268,7 +287,8 @@ impl Selection {
     }
 
     fn select(&mut self, view: &View<'_>, spans: &Spans, work_bytes_max: usize) -> Result<(), Fatal> {
-        if self.needs_rows(view) {
+        let is_sparse = self.only_deletions && view.stored_revision - self.next.main > RECENT_REVISIONS;
+        if self.needs_rows(view) && !is_sparse {
             self.scan_rev_rows(view, spans, work_bytes_max / FIRST_SCAN_PARTS)?;
         }
         if self.needs_rows(view) && !self.walk_idx_rows(view, spans, work_bytes_max)? {
@@ -293,7 +313,7 @@ impl Selection {
                 return Ok(ScanStep::Stop);
             }
             work_bytes += ROW_WORK_BYTES + row.len();
-            if spans.contains(version.key) {
+            if self.wants(version.tombstone) && spans.contains(version.key) {
                 self.revisions.push(version.revision);
             }
             Ok(ScanStep::Next)
@@ -330,7 +350,7 @@ impl Selection {
             let (escaped_key, version) = rows::decode_idx(row_key, row)?;
             if version.revision >= self.next {
                 old_rows = 0;
-                if version.revision.main <= view.stored_revision {
+                if self.wants(version.tombstone) && version.revision.main <= view.stored_revision {
                     oldest.push(version.revision);
                 }
                 if oldest.len() > room + 1 {
@@ -367,7 +387,10 @@ impl Selection {
         let first_batch = view.unstored.partition_point(|batch| batch.revision < from.main);
         for event in view.unstored.range(first_batch..).flat_map(|batch| &batch.events) {
             let revision = Revision { main: event.kv.mod_revision, sub: event.sub };
-            if revision < from || !spans.contains(&event.kv.key) {
+            if revision < from
+                || !self.wants(event.kind == EventKind::Delete)
+                || !spans.contains(&event.kv.key)
+            {
                 continue;
             }
             if self.room() == 0 {

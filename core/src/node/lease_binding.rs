@@ -20,6 +20,7 @@ use crate::command::{Entry, Kind};
 use crate::limits::{BOUND_LEASE_GRACE, DISCONNECTS_MAX, DISCONNECTS_WITHIN};
 use crate::mutant::mutant;
 use crate::raft::Role;
+use crate::stamp::Stamp;
 use crate::types::{Instant64, LeaseId, LogIndex, Term};
 
 /// Time for which a member repeats a report to each new leader. The SDK renews often for longer than this.
@@ -276,11 +277,13 @@ impl Node {
             let is_being_granted = pending.contains(&id.get()) && !mutant!("a_report_ends_a_grant_in_flight");
             let caller =
                 if mutant!("an_early_end_needs_no_permission") { Caller::Member } else { grace.caller };
+            let mut revoke = codec::lease::revoke(id.get()).by(caller);
+            revoke.address = Some(Stamp::DISCONNECTED);
 
             if !is_granted_again
                 && !is_being_granted
                 && !self.lessor.deadlines.is_renewed_after(id, grace.renewal.id)
-                && let Ok(revoke) = self.in_agreed_format(codec::lease::revoke(id.get()).by(caller))
+                && let Ok(revoke) = self.in_agreed_format(revoke)
                 && self.append(vec![self.proposals.own_entry(&revoke)])
             {
                 self.lessor.disconnects.revocations.insert(id, self.raft.last_index());

@@ -94,7 +94,7 @@ metrics! {
 
 type Measure = fn(&View) -> u64;
 
-const OF_NAMESPACE: [(&str, &str, Measure); 9] = [
+const OF_NAMESPACE: [(&str, &str, Measure); 10] = [
     ("view_ready", "1 if the agent has a view to answer from.", |view| view.is_ready.into()),
     ("view_stale", "1 while the view does not follow the store.", |view| {
         view.stale_since_for(None).is_some().into()
@@ -110,7 +110,14 @@ const OF_NAMESPACE: [(&str, &str, Measure); 9] = [
     ("failing_services", "Requested services that do not follow the store.", |view| {
         view.followed.values().filter(|followed| followed.stale_since.is_some()).count() as u64
     }),
-    ("instances", "Instances in the view.", |view| view.entries().count() as u64),
+    ("instances", "Registered instances in the view.", |view| {
+        view.entries().filter(|entry| !entry.instance.is_expired).count() as u64
+    }),
+    (
+        "expired_instances",
+        "Expired instances that are served, because their service has no others.",
+        |view| view.entries().filter(|entry| entry.instance.is_expired).count() as u64,
+    ),
     ("unresolved_instances", "Instances whose host name has no address.", |view| {
         view.entries().filter(|entry| entry.ip.is_none()).count() as u64
     }),

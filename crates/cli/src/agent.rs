@@ -32,6 +32,9 @@ const LOG_FORMAT_VARIABLES: [&str; 2] = ["ETCD_LOG_FORMAT", "FOLKMOOT_LOG_FORMAT
 ///
 /// The agent answers from memory, also while the store is down. It works with etcd too. SIGHUP reloads the
 /// service files. After SIGTERM, its instances stay for --ttl, so a restart is not noticed.
+///
+/// If all instances of a service expire, it serves them for five more minutes. FOLKMOOT_KEEP_EXPIRED_SECONDS=0 turns
+/// that off.
 #[derive(Args)]
 #[command(after_help = "\
 Examples:

@@ -3,22 +3,17 @@
 //! The watches and recipes of the library do that by themselves. This module covers the single requests that a command
 //! sends between them.
 
-use std::time::Duration;
-
-use folkmoot_client::{Error, ErrorKind, embedding};
-use tokio::time::sleep;
+use folkmoot_client::embedding::{self, Backoff};
+use folkmoot_client::{Error, ErrorKind};
 
 use crate::conventions::conventions;
 
-const FIRST_PAUSE: Duration = Duration::from_millis(100);
-const PAUSE_MAX: Duration = Duration::from_secs(1);
-
-/// Returns whether the store is unavailable, full or replaced, or the password file is late (C-14, C-17).
+/// Returns whether the store is unavailable, full or replaced, or refuses a command that it has served (C-14, C-17).
 pub fn is_outage(error: &Error) -> bool {
-    conventions().outlasts_outages && embedding::is_outage(error)
+    conventions().outlasts_outages && (embedding::is_outage(error) || error.is_refusal())
 }
 
-/// Repeats `read` until it succeeds, or fails for another reason than an outage.
+/// Repeats `read` until it succeeds, or fails for another reason than an outage. Not for the first read of a command.
 pub async fn outlast<T>(mut read: impl AsyncFnMut() -> Result<T, Error>) -> Result<T, Error> {
     let mut retries = Retries::default();
     loop {
@@ -32,7 +27,7 @@ pub async fn outlast<T>(mut read: impl AsyncFnMut() -> Result<T, Error>) -> Resu
 /// The failed attempts of one call.
 #[derive(Default)]
 pub struct Retries {
-    last_pause: Duration,
+    backoff: Backoff,
     last_kind: Option<ErrorKind>,
 }
 
@@ -43,9 +38,7 @@ impl Retries {
             tracing::warn!(%error, "{fact}, retrying");
         }
         self.last_kind = Some(error.kind());
-
-        self.last_pause = (2 * self.last_pause).clamp(FIRST_PAUSE, PAUSE_MAX);
-        sleep(self.last_pause).await;
+        self.backoff.wait_after(error).await;
     }
 }
 
@@ -63,8 +56,9 @@ mod tests {
     #[tokio::test]
     async fn a_read_is_repeated_only_during_an_outage() {
         assert_eq!(outcome_after(&[ErrorKind::Unavailable, ErrorKind::ClusterReset]).await, Ok(()));
+        assert_eq!(outcome_after(&[ErrorKind::PermissionDenied, ErrorKind::AuthFailed]).await, Ok(()));
 
-        let refusal = ErrorKind::PermissionDenied;
-        assert_eq!(outcome_after(&[ErrorKind::DeadlineExceeded, refusal]).await, Err(refusal));
+        let mistake = ErrorKind::InvalidArgument;
+        assert_eq!(outcome_after(&[ErrorKind::DeadlineExceeded, mistake]).await, Err(mistake));
     }
 }

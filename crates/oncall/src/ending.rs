@@ -78,7 +78,7 @@ mod tests {
             value: None,
             previous: health.map(|health| record(health).to_string().into()),
             is_truncated: false,
-            stamp: Stamp { time_ms: None, user: String::new(), address: String::new(), is_expiry },
+            stamp: Stamp { is_expiry, ..Stamp::default() },
         })
     }
 

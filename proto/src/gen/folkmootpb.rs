@@ -80,6 +80,9 @@ pub struct VersionsResponse {
     /// Whether a limit ended the response, so that older versions may exist.
     #[prost(bool, tag = "3")]
     pub more: bool,
+    /// Current time on the responding member, in milliseconds since 1970. Clients check their own clock against it.
+    #[prost(int64, tag = "4")]
+    pub now_ms: i64,
 }
 /// Request for the writers of puts.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -154,6 +157,12 @@ pub struct ChangesRequest {
     /// Length at which values are cut; 0 returns them empty.
     #[prost(uint32, tag = "4")]
     pub value_bytes_max: u32,
+    /// Unless it is 0, changes that are older than this by the member's clock are skipped.
+    #[prost(uint32, tag = "5")]
+    pub age_ms_max: u32,
+    /// Whether puts are skipped.
+    #[prost(bool, tag = "6")]
+    pub only_deletions: bool,
 }
 /// One change of a key, with the value that it replaced.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -190,6 +199,9 @@ pub struct Change {
     pub address: ::prost::alloc::string::String,
     #[prost(bool, tag = "13")]
     pub is_expiry: bool,
+    /// Whether the lease expired early, because the connection that it was bound to had closed.
+    #[prost(bool, tag = "14")]
+    pub is_disconnect: bool,
 }
 /// A page of changes. It ends after 10,000 changes, about 4 MiB or a bounded amount of work, also within a revision.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -209,6 +221,9 @@ pub struct ChangesResponse {
     /// Oldest readable revision; 0 if the store was never compacted.
     #[prost(int64, tag = "6")]
     pub compact_revision: i64,
+    /// Time on the member, in milliseconds since 1970.
+    #[prost(int64, tag = "7")]
+    pub now_ms: i64,
 }
 /// Request for the deleted keys of a range.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -264,3 +264,37 @@ func TestS13_S14_OnlyAKilledInstanceWithABoundLeaseLeavesBeforeItsTTL(t *testing
 	f.equal(f.record("unbound") != nil, true)
 	f.equal(f.record("alive").GetModRevision(), alive)
 }
+
+func TestR18_TheLastInstanceGoesAtOnceIfItIsKilled(t *testing.T) {
+	f := newFixture(t)
+	subscription := f.subscribe()
+
+	f.registerAndKill("a")
+	f.await("the removal", func() bool { return f.record("a") == nil })
+	f.register("b", "h:2")
+
+	f.equal(len(f.next(subscription).Added), 1)
+	removal := f.next(subscription)
+	f.equal(len(removal.Removed), 1)
+	f.equal(len(removal.Added), 0)
+}
+
+func TestR18_AnExpiredInstanceGoesAfterItsTime(t *testing.T) {
+	const ttlSeconds = 2
+	t.Setenv("FOLKMOOT_KEEP_EXPIRED_SECONDS", "1")
+	f := newSerialFixture(t)
+	subscription := f.subscribe()
+	etcd, err := clientv3.NewFromURL(f.store.Endpoint())
+	f.ok(err)
+	defer etcd.Close()
+
+	start := time.Now()
+	lease, err := etcd.Grant(f.ctx, ttlSeconds)
+	f.ok(err)
+	_, err = etcd.Put(f.ctx, "services/"+namespace+"/"+service+"/a", `{"Addr":"h:1"}`, clientv3.WithLease(lease.ID))
+	f.ok(err)
+
+	f.equal(len(f.next(subscription).Added), 1)
+	f.equal(len(f.next(subscription).Removed), 1)
+	f.equal(time.Since(start).Round(100*time.Millisecond) >= (ttlSeconds+1)*time.Second, true)
+}

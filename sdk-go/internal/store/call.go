@@ -85,7 +85,9 @@ func (s *Store) invoke(ctx context.Context, c call, request, response any) error
 	err := state.run(ctx, request, response)
 
 	hasMetOutage := err != nil && IsOutage(err) && (ctx.Err() == nil || state.last != nil)
-	if hasMetOutage || time.Since(start) >= slowRequest {
+	// A refusal explains a failure of a leader's work. The idempotent writes of recipes include optional records.
+	wasRefused := err != nil && IsRefusal(err) && c.safety != idempotent
+	if hasMetOutage || wasRefused || time.Since(start) >= slowRequest {
 		recordOutage()
 	}
 	if err == nil {
@@ -169,6 +171,9 @@ func (a *attempts) try(ctx context.Context, request, response any) (isFinal bool
 		// Another member may trust the issuer.
 		s.unserved(m, sent, copyOf(failed.err))
 		a.refusals++
+		if hasHadResponse := s.ClusterID() != 0; hasHadResponse {
+			failed.err = afterAcceptance(failed.err)
+		}
 		return a.refusals >= len(s.pool.all()), failed.err
 	}
 

@@ -53,6 +53,7 @@ var ErrNoContext error = Invalid("context is nil, pass context.Background()")
 var (
 	errTooLarge      = errors.New("keys exceed the limit of one reader")
 	errUnimplemented = errors.New("the store does not offer this call")
+	errWasAccepted   = errors.New("the store has accepted this client before")
 )
 
 // Error is a failure of the SDK. It does not change after it was returned.
@@ -145,14 +146,14 @@ func ContextError(ctx context.Context) error {
 	return err
 }
 
-// IsOutage reports whether the store is unavailable, full or replaced, or a password is being rotated,
+// IsOutage reports whether the store is unavailable, full or replaced, or no longer accepts the client's credentials,
 // so that the call may succeed later (C-14).
 func IsOutage(err error) bool {
 	switch CodeOf(err) {
 	case Unavailable, DeadlineExceeded, Ambiguous, Cancelled, StaleRead, ClusterReset:
 		return true
 	case AuthFailed:
-		return errors.Is(err, errAwaitsRotation)
+		return errors.Is(err, errWasAccepted)
 	case ResourceExhausted:
 		// gRPC also has this code for a message that is too large, and will stay so.
 		return !strings.HasPrefix(copyOf(err).Message, "grpc:")
@@ -160,17 +161,53 @@ func IsOutage(err error) bool {
 	return false
 }
 
+// IsRefusal reports whether the store has refused the client's credentials, or denied it a permission.
+func IsRefusal(err error) bool {
+	code := CodeOf(err)
+	return code == AuthFailed || code == PermissionDenied || errors.Is(err, errWasAccepted)
+}
+
+// afterAcceptance marks the refusal of a login or certificate by a store that has accepted this client before (C-17).
+func afterAcceptance(err error) *Error {
+	refusal := copyOf(err)
+	refusal.Cause = errors.Join(refusal.Cause, errWasAccepted)
+	return refusal
+}
+
+// IsLoss reports whether an error means that a session or a key was lost.
+func IsLoss(err error) bool {
+	code := CodeOf(err)
+	return code == SessionLost || code == NotHeld || code == NotLeader
+}
+
+// Acceptance is whether the store has accepted one piece of long-running work. Until then a refusal is most likely a
+// mistake, and ends the work. Afterwards it is an outage (C-17). One goroutine at a time may use it.
+type Acceptance struct{ isRecorded bool }
+
+// Record notes that the store has served the work.
+func (a *Acceptance) Record() { a.isRecorded = true }
+
+// Outlasts reports whether the work tries again after err: a loss, an outage, or a refusal after its acceptance.
+func (a *Acceptance) Outlasts(err error) bool {
+	// Only accepted work has anything to lose.
+	if IsLoss(err) {
+		a.Record()
+		return true
+	}
+	return IsOutage(err) || (IsRefusal(err) && a.isRecorded)
+}
+
 // IsTransient reports whether a retry makes sense while the session lives.
 func IsTransient(err error) bool {
 	code := CodeOf(err)
-	return (&Error{Code: code}).Retryable() || code == Ambiguous || code == Cancelled || errors.Is(err, errAwaitsRotation)
+	return (&Error{Code: code}).Retryable() || code == Ambiguous || code == Cancelled || errors.Is(err, errWasAccepted)
 }
 
 // IsExplained reports whether an error needs no log line: it follows from an outage, a lost session or a close.
 func IsExplained(err error) bool {
 	code := CodeOf(err)
-	// A full store responds, and needs an operator.
-	return code == SessionLost || code == Closed || (code != ResourceExhausted && IsOutage(err))
+	// A store that is full or refuses the client responds, and needs an operator.
+	return code == SessionLost || code == Closed || (code != ResourceExhausted && code != AuthFailed && IsOutage(err))
 }
 
 // IsTooLarge reports whether keys have exceeded the limit of one reader.

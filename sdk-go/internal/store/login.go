@@ -25,9 +25,6 @@ const (
 // errRefusedToken marks a login whose password is an API token or an issuer's token, and is invalid.
 var errRefusedToken = errors.New("token was refused")
 
-// errAwaitsRotation marks a refused login that a change of the password file or of the store can mend (C-17).
-var errAwaitsRotation = errors.New("password file and store disagree")
-
 // token is the result of one login. Its text is empty before the first, and while authentication is off.
 type token struct {
 	text string
@@ -84,18 +81,17 @@ func (s *Store) renewToken(ctx context.Context, rejected *token) error {
 		needsNewPassword = errors.Is(err, errRefusedToken)
 	}
 
-	// A late rotation must not end the watches of a running program. At the first login, it is more likely a mistake.
-	awaitsRotation := CodeOf(err) == AuthFailed && s.options.PasswordRotates && rejected.text != ""
-	if !awaitsRotation {
+	// A refused first login is most likely a mistake, and a later one is an outage (C-17).
+	if CodeOf(err) != AuthFailed || rejected.text == "" {
 		return err
 	}
 
 	s.logWait(err)
-	refusal := copyOf(err)
-	if needsNewPassword {
-		return Errorf(Unavailable, "%s", refusal.Message)
+	refusal := afterAcceptance(err)
+	// A call waits for a file that is just being replaced.
+	if needsNewPassword && s.options.PasswordRotates {
+		refusal.Code = Unavailable
 	}
-	refusal.Cause = errors.Join(refusal.Cause, errAwaitsRotation)
 	return refusal
 }
 

@@ -23,6 +23,7 @@ const (
 	requestTimeoutDefault = 5 * time.Second
 	viewBytesDefault      = 64 << 20
 	viewBytesMin          = 1 << 20
+	keepExpiredSecondsMax = 300
 	// fileBytesMax limits a file with a password, a key or certificates.
 	fileBytesMax = 4 << 20
 )
@@ -57,7 +58,8 @@ type Options struct {
 	Logger         *slog.Logger
 	MeterProvider  metric.MeterProvider
 
-	resolver resolver
+	resolver    resolver
+	keepExpired time.Duration
 }
 
 func variable(name string) string { return os.Getenv("FOLKMOOT_" + name) }
@@ -83,6 +85,13 @@ func (o *Options) complete() error {
 		o.ViewBytesMax = bytes
 	}
 	o.ViewBytesMax = cmp.Or(o.ViewBytesMax, viewBytesDefault)
+
+	keepText := cmp.Or(variable("KEEP_EXPIRED_SECONDS"), strconv.Itoa(keepExpiredSecondsMax))
+	seconds, err := strconv.Atoi(keepText)
+	if err != nil || seconds < 0 || seconds > keepExpiredSecondsMax {
+		return Invalid("invalid FOLKMOOT_KEEP_EXPIRED_SECONDS, expected a number from 0 to %d value=%q", keepExpiredSecondsMax, keepText)
+	}
+	o.keepExpired = time.Duration(seconds) * time.Second
 
 	if o.Etcd != nil {
 		return o.checkEtcd()

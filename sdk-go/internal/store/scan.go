@@ -6,7 +6,6 @@ import (
 	"slices"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
-	"google.golang.org/protobuf/encoding/protowire"
 )
 
 const (
@@ -181,17 +180,13 @@ func (s *Store) encodeWriters(keys Keys, puts []*KeyValue) []byte {
 		putsField        = 3
 		putRevisionField = 2
 	)
-	appendText := func(message []byte, field protowire.Number, text string) []byte {
-		return protowire.AppendString(protowire.AppendTag(message, field, protowire.BytesType), text)
-	}
 
 	keys = s.stored(keys)
 	request := appendText(nil, keyField, keys.Key)
 	request = appendText(request, rangeEndField, keys.End)
 	for _, kv := range puts[:min(len(puts), writerPutsMax)] {
 		put := appendText(nil, keyField, s.Namespace()+string(kv.Key))
-		put = protowire.AppendTag(put, putRevisionField, protowire.VarintType)
-		put = protowire.AppendVarint(put, uint64(kv.ModRevision))
+		put = appendNumber(put, putRevisionField, kv.ModRevision)
 		request = appendText(request, putsField, string(put))
 		if len(request) >= writerBytesMax {
 			break
@@ -203,16 +198,10 @@ func (s *Store) encodeWriters(keys Keys, puts []*KeyValue) []byte {
 // decodeWriters returns the users of a WritersResponse.
 func decodeWriters(response []byte) (users []string) {
 	const usersField = 2
-	for len(users) < writerPutsMax {
-		field, kind, length := protowire.ConsumeField(response)
-		if length < 0 {
-			break
+	for field, value := range wireFields(response) {
+		if field == usersField && len(users) < writerPutsMax {
+			users = append(users, string(value.bytes))
 		}
-		if field == usersField && kind == protowire.BytesType {
-			user, _ := protowire.ConsumeString(response[protowire.SizeTag(field):])
-			users = append(users, user)
-		}
-		response = response[length:]
 	}
 	return users
 }

@@ -418,6 +418,26 @@ func (s *Session) Do(ctx context.Context, op clientv3.Op) (clientv3.OpResponse, 
 	}
 }
 
+// DoThroughRefusals is like Do, but also repeats a refused operation. It is for a recipe that the store has accepted (C-17).
+func (s *Session) DoThroughRefusals(ctx context.Context, name string, op clientv3.Op) (clientv3.OpResponse, error) {
+	ctx, cancel := Join(ctx, s.ctx)
+	defer cancel()
+
+	var backoff Backoff
+	var retries RetryLog
+	for {
+		response, err := s.Do(ctx, op)
+		if !IsRefusal(err) {
+			return response, err
+		}
+		recordOutage()
+		retries.Failed(s.store.Logger(), name, "request was refused", err)
+		if err := Sleep(ctx, backoff.NextAfter(err)); err != nil {
+			return response, err
+		}
+	}
+}
+
 // Detach ends the session without revoking its lease.
 func (s *Session) Detach() { s.stop() }
 

@@ -115,6 +115,9 @@ func (s *Store) RequestTimeout() time.Duration { return s.options.RequestTimeout
 // ViewBytesMax returns the most bytes that one view or list may hold.
 func (s *Store) ViewBytesMax() int { return s.options.ViewBytesMax }
 
+// KeepExpired returns how long the expired instances of an empty service stay in use.
+func (s *Store) KeepExpired() time.Duration { return s.options.keepExpired }
+
 // Binding returns which leases are bound to their connection.
 func (s *Store) Binding() Binding { return s.options.Binding }
 

@@ -60,6 +60,7 @@ type View struct {
 	isStale bool
 
 	backoff Backoff
+	retries RetryLog
 	// pause precedes the next snapshot.
 	pause time.Duration
 	// rereadAt is the earliest time of a snapshot that brings displaced records back.
@@ -136,6 +137,9 @@ func (v *View) Close() {
 
 // Ready is notified when [View.Poll] may have a result, after it had none.
 func (v *View) Ready() <-chan struct{} { return v.ready }
+
+// Wake notifies [View.Ready], for a consumer that has events of its own. Any goroutine may call it.
+func (v *View) Wake() { notify(v.ready) }
 
 // Next waits for an event. If ctx ends, none is lost. After another error, the next call reads the keys again.
 func (v *View) Next(ctx context.Context) (ViewEvent, error) {
@@ -243,11 +247,12 @@ func (v *View) reread() {
 func (v *View) readFailed(err error) error {
 	if CodeOf(err) == ClusterReset {
 		v.events = append(v.events, ViewEvent{Kind: Reset})
-	} else if !IsTransient(err) {
+	} else if !IsTransient(err) && !IsRefusal(err) {
 		return err
 	}
 	v.reportConnection(false)
-	v.pause = v.backoff.Next()
+	v.retries.Failed(v.store.Logger(), v.keys.Key, "view could not be read", err)
+	v.pause = v.backoff.NextAfter(err)
 	return nil
 }
 
@@ -255,10 +260,11 @@ func (v *View) readFailed(err error) error {
 func (v *View) follow(epoch context.Context, content *table, took time.Duration) {
 	v.table = content
 	v.backoff.Reset()
+	v.retries.Succeeded()
 	v.rereadAt = time.Now().Add(max(RereadPause, took*rereadFactor))
 	v.rereadTimer = nil
 
-	v.watch.Store(v.store.startWatch(epoch, v.keys, WatchOptions{From: content.revision + 1}, v.ready))
+	v.watch.Store(v.store.startWatch(epoch, v.keys, WatchOptions{From: content.revision + 1, FollowsRead: true}, v.ready))
 	// A concurrent close has missed this watch.
 	if v.ctx.Err() != nil {
 		v.dropWatch()

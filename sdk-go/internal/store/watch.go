@@ -18,6 +18,8 @@ type WatchOptions struct {
 	PrevKV   bool
 	NoPut    bool
 	NoDelete bool
+	// FollowsRead is set if the store has just let the client read these keys, so that no refusal ends the watch (W-2).
+	FollowsRead bool
 }
 
 // Batch holds all changes of one revision (W-3).

@@ -17,6 +17,8 @@ const (
 	streamWatchesMax = 200
 	// progressInterval keeps quiet watches ahead of compactions (W-6), and finds a silent member (W-7).
 	progressInterval = 25 * time.Second
+	// loginInterval is the interval at which a refused watch causes a new login, which interrupts the other watches.
+	loginInterval = 30 * time.Second
 	// watchTimeout is the silence after which a member that owes a response loses the stream.
 	watchTimeout = 5 * time.Second
 )
@@ -47,6 +49,8 @@ type watchGroup struct {
 	connectAt time.Time
 	retries   RetryLog
 	bookmark  bookmark
+	// renewedAt is when the group last requested a new token.
+	renewedAt time.Time
 	// watchStream is nil between connections.
 	*watchStream
 }
@@ -70,6 +74,12 @@ type servedWatch struct {
 	// confirmedAt is the member's revision when it confirmed the watch, or 0.
 	confirmedAt int64
 	renewals    int
+
+	acceptance Acceptance
+	// refusedSince is zero unless the store refuses the watch, which then stays off the stream until retryAt.
+	refusedSince time.Time
+	retryAt      time.Time
+	backoff      Backoff
 }
 
 // startWatch starts a watch whose first revision belongs to epoch.
@@ -91,7 +101,11 @@ func (s *Store) startWatch(epoch context.Context, keys Keys, options WatchOption
 
 	group := s.hub.groups[at]
 	watch.wakeGroup = group.wake
-	group.added = append(group.added, &servedWatch{Watch: watch, cursor: cursor{next: options.From}})
+	served := &servedWatch{Watch: watch, cursor: cursor{next: options.From}}
+	if options.FollowsRead {
+		served.acceptance.Record()
+	}
+	group.added = append(group.added, served)
 	group.count++
 	s.hub.peakCount.Store(max(s.hub.peakCount.Load(), int64(group.count)))
 	notify(group.wake)
@@ -174,6 +188,27 @@ func (g *watchGroup) endAll(err error) {
 	}
 }
 
+// fail ends a watch with err, unless it outlasts that. It then leaves the stream until its next attempt (W-2).
+func (g *watchGroup) fail(watch *servedWatch, err error) {
+	if !watch.acceptance.Outlasts(err) {
+		watch.end(err)
+		return
+	}
+	if watch.id != 0 {
+		delete(g.byID, watch.id)
+		watch.id = 0
+	}
+	watch.reportConnection(false)
+
+	if watch.refusedSince.IsZero() {
+		watch.refusedSince = time.Now()
+		g.store.Logger().Warn("watch was refused, will retry", "name", watch.keys.Key, "error", err)
+	}
+	pause := watch.backoff.NextAfter(err)
+	watch.retryAt = time.Now().Add(pause)
+	time.AfterFunc(pause, func() { notify(g.wake) })
+}
+
 func (g *watchGroup) connect(ctx context.Context) {
 	m, err := g.store.pool.pick(g.avoid)
 	if err != nil {
@@ -203,7 +238,7 @@ func (g *watchGroup) disconnect() {
 // serve handles responses until the stream ends or the set of watches changes.
 func (g *watchGroup) serve() {
 	for _, watch := range g.watches {
-		if isPaused, _ := watch.status(); watch.id == 0 && !isPaused {
+		if isPaused, _ := watch.status(); watch.id == 0 && !isPaused && !time.Now().Before(watch.retryAt) {
 			g.create(watch)
 		}
 	}
@@ -279,7 +314,9 @@ func (g *watchGroup) onEnd(failed *failure) {
 	if mayPass || failed.status == codes.Unknown {
 		g.retries.Failed(g.store.Logger(), g.member.name, "watch stream ended", failed.err)
 	} else {
-		g.endAll(failed.err)
+		for _, watch := range g.watches {
+			g.fail(watch, failed.err)
+		}
 	}
 	g.disconnect()
 }
@@ -332,7 +369,16 @@ func (g *watchGroup) onProgress(revision int64) {
 func (g *watchGroup) onConfirmed(watch *servedWatch, revision int64) {
 	watch.confirmedAt = revision
 	watch.renewals = 0
+	watch.acceptance.Record()
 	watch.reportConnection(true)
+	if !watch.refusedSince.IsZero() {
+		// A warning too, so that no filter shows the start without the end.
+		duration := time.Since(watch.refusedSince).Truncate(time.Second)
+		g.store.Logger().Warn("watch is accepted again", "name", watch.keys.Key, "duration", duration)
+		watch.refusedSince = time.Time{}
+		watch.backoff.Reset()
+	}
+
 	// A member at its limit confirms the first watches too, and must not be retried at once.
 	if len(g.unconfirmed) == 0 {
 		g.backoff.Reset()
@@ -401,11 +447,14 @@ func (g *watchGroup) onCancelled(watch *servedWatch, response *pb.WatchResponse)
 // logInAgain opens another stream, because a stream keeps the token with which it has started.
 func (g *watchGroup) logInAgain(watch *servedWatch, attemptsMax int, rejection error) {
 	s := g.store
-	if s.User() == "" || watch.renewals >= attemptsMax {
-		watch.end(rejection)
+	// The stream's token may be outdated by now, or another may have more permissions.
+	isLoginDue := !watch.refusedSince.IsZero() && time.Since(g.renewedAt) >= loginInterval
+	if s.User() == "" || (watch.renewals >= attemptsMax && !isLoginDue) {
+		g.fail(watch, rejection)
 		return
 	}
 	g.disconnect()
+	g.renewedAt = time.Now()
 
 	// A caller's etcd client logs in for each stream by itself.
 	var err error
@@ -415,9 +464,13 @@ func (g *watchGroup) logInAgain(watch *servedWatch, attemptsMax int, rejection e
 	}
 	// An outage of any length must not use up the attempts.
 	if err == nil {
-		watch.renewals++
+		// One login serves all watches of the stream.
+		renewals := watch.renewals + 1
+		for _, other := range g.watches {
+			other.renewals = renewals
+		}
 	} else if !IsOutage(err) {
-		watch.end(err)
+		g.fail(watch, err)
 	}
 }
 

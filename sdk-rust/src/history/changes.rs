@@ -1,5 +1,7 @@
 //! Reads the changes of many keys, and those of the cluster, for the timeline and the list of problems.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use folkmoot_proto::folkmootpb as pb;
 use folkmoot_proto::folkmootpb::history_client::HistoryClient;
@@ -27,9 +29,16 @@ pub struct Stamp {
     pub address: String,
     /// Whether the key was deleted because its lease expired. A revocation is no expiry.
     pub is_expiry: bool,
+    /// Whether that expiry came early, because the lease's connection had closed. [`Client::stamp`] doesn't set it.
+    pub is_disconnect: bool,
 }
 
 impl Stamp {
+    /// Returns whether a lease has run out without a sign that its process has ended.
+    pub fn is_silent_expiry(&self) -> bool {
+        self.is_expiry && !self.is_disconnect
+    }
+
     /// Returns `user@address`, or the part of it that is known.
     pub fn author(&self) -> String {
         author(&self.user, &self.address)
@@ -88,6 +97,17 @@ pub struct ChangesPage {
     pub compact_revision: i64,
     /// Current revision of the store.
     pub revision: i64,
+    /// Time on the member, in milliseconds since 1970.
+    pub now_ms: i64,
+}
+
+/// Narrows a request for changes.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct ChangeFilter {
+    /// Zero for any age.
+    pub age_max: Duration,
+    pub only_deletions: bool,
+    pub value_bytes_max: u32,
 }
 
 /// Result of [`Client::deletions`].
@@ -127,13 +147,24 @@ impl Client {
         from: impl Into<ChangeCursor>,
         value_bytes_max: u32,
     ) -> Result<ChangesPage> {
-        let from: ChangeCursor = from.into();
+        let filter = ChangeFilter { value_bytes_max, ..ChangeFilter::default() };
+        self.filtered_changes(ranges, from.into(), filter).await
+    }
+
+    pub(crate) async fn filtered_changes(
+        &self,
+        ranges: &[Keys],
+        from: ChangeCursor,
+        filter: ChangeFilter,
+    ) -> Result<ChangesPage> {
         let ranges = ranges.iter().map(|keys| keys.wire(self.keys()));
         let request = pb::ChangesRequest {
             ranges: ranges.map(|(key, range_end)| pb::KeyRange { key, range_end }).collect(),
             from_revision: from.revision,
             from_index: from.index,
-            value_bytes_max,
+            value_bytes_max: filter.value_bytes_max,
+            age_ms_max: filter.age_max.as_millis().try_into().unwrap_or(u32::MAX),
+            only_deletions: filter.only_deletions,
         };
 
         let rpc = |channel, request| async move {
@@ -147,6 +178,7 @@ impl Client {
             more: page.more,
             compact_revision: page.compact_revision,
             revision: page.header.map_or(0, |header| header.revision),
+            now_ms: page.now_ms,
         })
     }
 
@@ -215,6 +247,7 @@ impl Client {
             user: version.user,
             address: version.address,
             is_expiry: version.is_expiry,
+            is_disconnect: false,
         }))
     }
 
@@ -279,6 +312,7 @@ impl Client {
                 user: change.user,
                 address: change.address,
                 is_expiry: change.is_expiry,
+                is_disconnect: change.is_disconnect,
             },
         }
     }

@@ -11,6 +11,7 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::kv::{Compare, Delete, Is, Keys, Op, Put};
 use crate::transport::CallOptions;
 
+pub(crate) use changes::ChangeFilter;
 pub use changes::{ChangeCursor, ChangesPage, DeletionsPage, KeyChange, MemberEvent, Stamp};
 
 /// Message of the error that [`needs_folkmoot`] returns.

@@ -26,7 +26,7 @@ use tonic::Status;
 use self::calls::{keep_alive_once, outgoing, revoke};
 use crate::backoff::Backoff;
 use crate::clock::BootInstant;
-use crate::error::{Error, ErrorKind};
+use crate::error::Error;
 use crate::lease_deadline::{LeaseDeadline, LostReason, SessionState};
 use crate::transport::status::{self, Fault};
 use crate::transport::{Connections, Consistency, Freshness, UsedToken};
@@ -35,8 +35,6 @@ use crate::transport::{Connections, Consistency, Freshness, UsedToken};
 const LEASES_MAX: usize = 64;
 const BACKOFF_FIRST: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
-/// Pause after a rejected password. Servers block logins after a few failed attempts within a minute.
-const REFUSED_PAUSE: Duration = Duration::from_secs(10);
 /// Time after which a new stream connects, unless a keepalive is due earlier. The session of a short lock has ended by then.
 const CONNECT_DELAY: Duration = Duration::from_millis(50);
 /// Minimum pause between iterations of the keepalive loop, however short the TTLs are.
@@ -318,8 +316,7 @@ impl Stream {
                 // Only a keepalive binds a lease.
                 let delay = if self.is_bound { Duration::ZERO } else { interval(&deadline) };
                 let due = deadline.renewed() + delay;
-                // The store has just granted this lease, so logins work again: cut short any pause after a refused
-                // login.
+                // The store has just granted this lease, so cut short any pause after a failure.
                 self.connect_at = self.connect_at.min(due);
 
                 let entry = Entry {
@@ -546,13 +543,6 @@ impl Stream {
                     self.entries.values().for_each(|entry| entry.deadline.refused(&reason));
                 }
                 self.on_down(index, status);
-
-                // A rotation paces its own logins, and its new password must be read before the leases expire.
-                let is_final =
-                    |error: Error| error.kind() == ErrorKind::AuthFailed && !error.awaits_rotation();
-                if self.connections.options.credentials.is_some() && login_error.is_some_and(is_final) {
-                    self.connect_at = BootInstant::now() + REFUSED_PAUSE;
-                }
             }
         }
     }

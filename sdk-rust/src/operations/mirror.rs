@@ -9,9 +9,11 @@ use futures_util::StreamExt as _;
 use tokio::sync::Mutex;
 
 use super::failed;
+use crate::backoff::Backoff;
 use crate::client::Client;
 use crate::error::{Error, Result};
 use crate::kv::{Delete, Event, EventKind, Get, GetOptions, KeyValue, Keys, Op, Put, Txn};
+use crate::outage::{Acceptance, RetryLog};
 use crate::pages::Pages;
 
 /// Maximum total size of the keys and values in one transaction. Members reject requests of more than 1.5 MiB, and a
@@ -47,6 +49,8 @@ pub struct Copied {
 pub struct Mirror {
     source: Client,
     destination: Client,
+    /// Recorded with the first write to the destination.
+    acceptance: Acceptance,
     deletes_surplus: bool,
     txn_ops_max: usize,
 }
@@ -69,6 +73,7 @@ impl Mirror {
         Ok(Self {
             source: source.namespace(source_prefix),
             destination: destination.namespace(destination_prefix),
+            acceptance: Acceptance::default(),
             deletes_surplus,
             txn_ops_max,
         })
@@ -143,15 +148,21 @@ impl Mirror {
 
     /// Commits at the destination, and retries for as long as the transaction was certainly not applied.
     async fn commit(&self, txn: Txn) -> Result<()> {
-        loop {
-            match self.destination.commit(txn.clone()).await {
-                Ok(_) => return Ok(()),
-                // Retry only if the transaction was certainly not applied. Otherwise it may still be in flight, and
-                // could take effect after later changes.
-                Err(error) if error.is_temporary() && !error.maybe_applied() => {}
-                Err(error) => return Err(error),
+        let mut backoff = Backoff::default();
+        let mut retry_log = RetryLog::default();
+        while let Err(error) = self.destination.commit(txn.clone()).await {
+            let may_pass =
+                if error.is_refusal() { self.acceptance.outlasts(&error) } else { error.is_retryable() };
+            // A transaction that may still be in flight could take effect after later changes.
+            if !may_pass || error.maybe_applied() {
+                return Err(error);
             }
+            retry_log.failed("mirror", "destination was not written", &error);
+            backoff.wait_after(&error).await;
         }
+
+        self.acceptance.record();
+        Ok(())
     }
 }
 

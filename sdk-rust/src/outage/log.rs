@@ -86,8 +86,8 @@ impl OutageLog {
 pub(crate) fn is_explained(error: &Error) -> bool {
     match error.kind() {
         ErrorKind::SessionLost | ErrorKind::Closed => true,
-        // A full store responds, and needs an operator.
-        ErrorKind::ResourceExhausted => false,
+        // A store that is full or refuses the client responds, and needs an operator.
+        ErrorKind::ResourceExhausted | ErrorKind::AuthFailed => false,
         _ => is_outage(error),
     }
 }

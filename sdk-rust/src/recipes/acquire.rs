@@ -17,7 +17,7 @@ use crate::backoff::Backoff;
 use crate::client::Client;
 use crate::error::{Error, ErrorKind, Result};
 use crate::metrics::meters::{ACQUIRED, Timer};
-use crate::outage::{RetryLog, is_outage};
+use crate::outage::{Acceptance, RetryLog};
 use crate::runtime;
 use crate::session::{Session, SessionBuilder, SessionOptions};
 
@@ -66,7 +66,9 @@ impl Client {
 
         // One wait, however many sessions it takes.
         let wait = Timer::lock_wait(name);
-        let held = in_private_session(open, name, options.timeout, "lock not acquired", attempt).await?;
+        let acceptance = Acceptance::default();
+        let held = in_private_session(open, name, &acceptance, options.timeout, "lock not acquired", attempt)
+            .await?;
         wait.end(ACQUIRED);
         // Only now, so that a wait that fails or is cancelled revokes its lease.
         held.waiter().session.allow_reuse();
@@ -154,6 +156,7 @@ async fn try_lock_in(open: SessionBuilder, name: &str, owner: &Bytes) -> Result<
 pub(super) async fn in_private_session<T, F: Future<Output = Result<T>>>(
     open: SessionBuilder,
     name: &str,
+    acceptance: &Acceptance,
     timeout: Option<Duration>,
     failure: &str,
     attempt: impl Fn(Session) -> F,
@@ -173,12 +176,12 @@ pub(super) async fn in_private_session<T, F: Future<Output = Result<T>>>(
                 Err(error) => Err(error),
             };
             match result {
-                Err(error) if is_loss(&error) || is_outage(&error) => {
+                Err(error) if acceptance.outlasts(&error) => {
                     retry_log.failed(name, "wait was interrupted", &error);
+                    backoff.wait_after(&error).await;
                 }
-                result => return result,
+                result => return result.inspect(|_| acceptance.record()),
             }
-            backoff.wait().await;
         }
     };
 
@@ -214,9 +217,4 @@ pub(crate) async fn in_time<T>(
         let text = format!("{failure} in time timeout={timeout:?}");
         Err(Error::new(ErrorKind::DeadlineExceeded, text).with_maybe_applied(false))
     })
-}
-
-/// Returns whether the error means that a session, a lock or a leadership was lost.
-pub(super) fn is_loss(error: &Error) -> bool {
-    matches!(error.kind(), ErrorKind::SessionLost | ErrorKind::NotHeld | ErrorKind::NotLeader)
 }

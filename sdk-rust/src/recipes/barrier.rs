@@ -9,11 +9,12 @@ use super::claim::{Claim, ClaimInfo, Kind};
 use super::fence::FencingToken;
 use super::keys::{check_name, key_of, prefix};
 use super::membership::disagreement;
-use super::retry::{commit_with_retry, through_outages};
+use super::retry::{commit_with_retry, through_outages, through_refusals};
 use super::waiter::Waiter;
 use crate::client::Client;
 use crate::error::{Error, ErrorKind, Result};
 use crate::kv::{Compare, Delete, Get, Is, KeyValue, Keys, Put, Txn};
+use crate::outage::Acceptance;
 use crate::runtime;
 use crate::session::Session;
 use crate::view::PrefixView;
@@ -125,7 +126,8 @@ impl Client {
             Ok(entered)
         };
 
-        in_private_session(self.session_with_ttl(options.ttl), name, timeout, "barrier not complete", attempt)
+        let open = self.session_with_ttl(options.ttl);
+        in_private_session(open, name, &Acceptance::default(), timeout, "barrier not complete", attempt)
             .await?
     }
 }
@@ -223,7 +225,7 @@ async fn enter(session: &Session, name: &str, count: u32) -> Result<(Waiter, i64
         if is_last {
             let is_not_open = Compare::mod_revision(&*ready, Is::Less, waiter.created);
             let open_once = Txn::new().when(waiter.fence()).when(is_not_open);
-            commit_with_retry(session, &open_once.and_then(Put::new(&ready, ""))).await?;
+            waiter.commit(&open_once.and_then(Put::new(&ready, ""))).await?;
         }
     }
 
@@ -273,8 +275,8 @@ pub(super) async fn leave(waiter: &Waiter, opened: i64) -> Result<()> {
     }
 
     let wait = async {
-        let mut view =
-            through_outages(|| PrefixView::open(session.client(), format!("{name}/waiters/"))).await?;
+        let open = || through_outages(|| PrefixView::open(session.client(), format!("{name}/waiters/")));
+        let mut view = through_refusals(session, name, open).await?;
         while view.values().any(|kv| kv.create_revision < opened) {
             view.next().await?;
         }

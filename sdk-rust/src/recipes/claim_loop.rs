@@ -21,6 +21,7 @@ use super::membership::Membership;
 use super::message_queue::ReceiveOptions;
 use crate::client::Client;
 use crate::error::Result;
+use crate::outage::Acceptance;
 use crate::runtime;
 use crate::trace;
 
@@ -54,7 +55,7 @@ impl Working {
 #[derive(Debug)]
 pub(super) enum Source {
     Group(Box<Membership>),
-    Queue(ReceiveOptions),
+    Queue(ReceiveOptions, Acceptance),
 }
 
 /// The ticks of a job, the partitions of a member or the messages of a consumer, for language bindings.
@@ -89,9 +90,9 @@ impl Claims {
             Source::Group(membership) => {
                 trace::detach(Box::pin(membership.claim(client, name, working))).await
             }
-            Source::Queue(options) => {
+            Source::Queue(options, acceptance) => {
                 working.all_ended().await;
-                trace::detach(Box::pin(client.claim_message(name, *options))).await
+                trace::detach(Box::pin(client.next_message(name, *options, acceptance))).await
             }
         };
 

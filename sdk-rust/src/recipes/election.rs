@@ -35,6 +35,7 @@ use crate::client::Client;
 use crate::error::{Error, ErrorKind, Result};
 use crate::kv::{Compare, Get, Is, KeyValue, Put, Txn};
 use crate::metrics::meters::{self, LeadershipMeter};
+use crate::outage;
 use crate::session::{Session, SessionState};
 use crate::view::{PrefixView, ViewEvent};
 
@@ -315,7 +316,12 @@ impl Leadership {
             let put = Put::new(&waiter.key, value).lease(waiter.session.lease());
             let txn = Txn::new().when(waiter.fence()).when(unchanged);
             let txn = txn.and_then(put).or_else(Get::new(waiter.key.clone()));
-            let response = waiter.session.client().commit_idempotent(txn).await?;
+            let response = waiter
+                .session
+                .client()
+                .commit_idempotent(txn)
+                .await
+                .inspect_err(outage::record_if_refusal)?;
             if response.succeeded {
                 *proclaimed = response.header.revision;
                 return Ok(());

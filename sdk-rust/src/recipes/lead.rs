@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::acquire::{AcquireOptions, in_private_session, in_time, is_loss, log_end};
+use super::acquire::{AcquireOptions, in_private_session, in_time, log_end};
 use super::catalog;
 use super::election::{Leadership, Tenure};
 use super::mutex::owner_or_default;
@@ -18,7 +18,7 @@ use crate::clock::BootInstant;
 use crate::error::{Error, Result};
 use crate::lease_deadline::LeaseDeadline;
 use crate::metrics::meters;
-use crate::outage;
+use crate::outage::{self, Acceptance, is_loss};
 use crate::session::{Session, SessionBuilder};
 use crate::trace;
 
@@ -109,6 +109,7 @@ pub struct Candidate {
     lease: AtomicI64,
     last_won: Option<BootInstant>,
     backoff: Backoff,
+    acceptance: Acceptance,
 }
 
 #[doc(hidden)]
@@ -124,6 +125,7 @@ impl Candidate {
             lease: AtomicI64::new(0),
             last_won: None,
             backoff: Backoff::default(),
+            acceptance: Acceptance::default(),
         }
     }
 
@@ -158,7 +160,8 @@ impl Candidate {
             catalog::record_leader(lock.waiter()).await?;
             Ok(Leadership::new(lock))
         };
-        let winning = in_private_session(self.open.clone(), name, self.timeout, NOT_WON, attempt);
+        let winning =
+            in_private_session(self.open.clone(), name, &self.acceptance, self.timeout, NOT_WON, attempt);
         let won = trace::detach(Box::pin(winning)).await;
         self.last_won = Some(BootInstant::now());
         won.inspect_err(|error| log_end(&self.name, error))

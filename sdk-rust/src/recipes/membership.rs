@@ -8,7 +8,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 
-use super::acquire::is_loss;
 use super::catalog::{self, RecipeKind};
 use super::claim::Claim;
 use super::claim_loop::{Source, Working};
@@ -20,7 +19,7 @@ use crate::backoff::Backoff;
 use crate::client::Client;
 use crate::error::{Error, ErrorKind, Result};
 use crate::kv::{Compare, Get, Is, KeyValue, Keys, Put, Txn};
-use crate::outage::{RetryLog, is_outage};
+use crate::outage::{Acceptance, RetryLog};
 use crate::runtime;
 use crate::session::Session;
 use crate::view::PrefixView;
@@ -141,11 +140,12 @@ pub(super) struct Membership {
     ttl: Option<Duration>,
     recipe: Recipe,
     group: Option<Group>,
+    acceptance: Acceptance,
 }
 
 impl Membership {
     pub fn source(recipe: Recipe, ttl: Option<Duration>) -> Source {
-        Source::Group(Box::new(Self { ttl, recipe, group: None }))
+        Source::Group(Box::new(Self { ttl, recipe, group: None, acceptance: Acceptance::default() }))
     }
 
     /// Waits for the next claim, also through outages and losses.
@@ -164,15 +164,15 @@ impl Membership {
                 Err(error) => error,
             };
 
-            // A full store must not cost the claims that are held.
-            if error.kind() != ErrorKind::ResourceExhausted {
+            // Neither a full store nor a refusal may cost the claims that are held.
+            if error.kind() != ErrorKind::ResourceExhausted && !error.is_refusal() {
                 self.reset();
             }
-            if !is_loss(&error) && !is_outage(&error) {
+            if !self.acceptance.outlasts(&error) {
                 return Err(error);
             }
             retry_log.failed(name, "wait for a tick or partition was interrupted", &error);
-            backoff.wait().await;
+            backoff.wait_after(&error).await;
         }
     }
 
@@ -185,6 +185,8 @@ impl Membership {
                 absent.insert(self.recipe.join(session, name).await?)
             }
         };
+
+        self.acceptance.record();
 
         let session = group.session.clone();
         let claim = async {

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use crate::backoff::Backoff;
 use crate::error::{Error, ErrorKind, Result};
 use crate::kv::{Get, GetResponse, Txn, TxnResponse};
-use crate::outage::is_outage;
+use crate::outage::{self, RetryLog, is_outage};
 use crate::pages::is_too_large;
 use crate::session::{LostReason, Session};
 
@@ -19,8 +19,32 @@ pub(super) async fn through_outages<T, F: Future<Output = Result<T>>>(read: impl
     let mut backoff = Backoff::default();
     loop {
         match read().await {
-            Err(error) if is_outage(&error) && !is_too_large(&error) => backoff.wait().await,
+            Err(error) if is_outage(&error) && !is_too_large(&error) => backoff.wait_after(&error).await,
             result => return result,
+        }
+    }
+}
+
+/// Repeats a request of the recipe `name` while the store refuses it and the session lasts. For a recipe that the store
+/// has accepted (C-17).
+pub(super) async fn through_refusals<T, F: Future<Output = Result<T>>>(
+    session: &Session,
+    name: &str,
+    request: impl Fn() -> F,
+) -> Result<T> {
+    let mut backoff = Backoff::default();
+    let mut retry_log = RetryLog::default();
+    loop {
+        let error = match request().await {
+            Err(error) if error.is_refusal() => error,
+            result => return result,
+        };
+
+        outage::record();
+        retry_log.failed(name, "request was refused", &error);
+        tokio::select! {
+            why = session.lost() => return Err(why),
+            () = backoff.wait_after(&error) => {}
         }
     }
 }

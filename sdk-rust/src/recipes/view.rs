@@ -36,7 +36,7 @@ struct State {
 
 /// All keys with a prefix, readable without a request. Dropping it ends its watch.
 ///
-/// Its methods fail after it was closed, or after the store has refused its watch.
+/// Its methods fail after it or its client was closed.
 #[derive(Debug)]
 pub struct View {
     pid: u32,

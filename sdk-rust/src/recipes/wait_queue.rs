@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use super::catalog;
 use super::keys::{check_name, first, key_of, prefix};
 use super::orphan_cleanup::withdraw;
-use super::retry::{commit_with_retry, is_transient, or_lost};
+use super::retry::{is_transient, or_lost};
 use super::shared_lock::LockMode;
 use super::waiter::{Position, Waiter, WhenTaken, position};
 use crate::backoff::Backoff;
@@ -142,7 +142,7 @@ impl HeldLock {
         let mut backoff = Backoff::default();
         let mut retry_log = RetryLog::default();
         let response = loop {
-            match commit_with_retry(&waiter.session, &txn).await {
+            match waiter.commit(&txn).await {
                 // A release without the result would make finished work run again.
                 Err(error) if error.kind() == ErrorKind::ResourceExhausted => {
                     retry_log.failed(&waiter.name, "result of the work was not stored", &error);
@@ -241,7 +241,7 @@ async fn leave(waiter: Waiter, gate: Option<Gate>, last_put: Option<Box<Put>>) -
     if let Some(put) = last_put {
         // In a transaction of its own, because a full store rejects a put and accepts the deletion.
         let txn = Txn::new().when(waiter.fence()).and_then(*put);
-        let _ = Box::pin(commit_with_retry(&waiter.session, &txn)).await;
+        let _ = Box::pin(waiter.commit(&txn)).await;
     }
 
     let left = waiter.leave().await;

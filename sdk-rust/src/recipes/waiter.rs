@@ -11,10 +11,10 @@ use super::admission::{admits, limit_of};
 use super::fence::FencingToken;
 use super::keys::prefix;
 use super::orphan_cleanup;
-use super::retry::{commit_with_retry, is_transient, or_lost, read_key};
+use super::retry::{commit_with_retry, is_transient, or_lost, read_key, through_refusals};
 use crate::backoff::Backoff;
 use crate::error::{Error, ErrorKind, Result};
-use crate::kv::{Compare, Delete, EventKind, Get, Is, KeyValue, Keys, Order, Put, SortBy, Txn};
+use crate::kv::{Compare, Delete, EventKind, Get, Is, KeyValue, Keys, Order, Put, SortBy, Txn, TxnResponse};
 use crate::runtime;
 use crate::session::Session;
 use crate::trace;
@@ -105,13 +105,18 @@ impl Waiter {
         Compare::create_revision(self.key.clone(), Is::Equal, self.created)
     }
 
+    /// Commits a transaction that is safe to apply twice, through outages and refusals, while the session lasts.
+    pub async fn commit(&self, txn: &Txn) -> Result<TxnResponse> {
+        through_refusals(&self.session, &self.name, || commit_with_retry(&self.session, txn)).await
+    }
+
     /// Deletes the key if its create revision is unchanged, and returns whether it was deleted.
     ///
     /// Also returns true if the key is missing after a lost response: an earlier attempt has most likely deleted it.
     pub async fn leave(&self) -> Result<bool> {
         let lost_before = self.session.connections().lost_responses();
         let txn = Txn::new().when(self.fence()).and_then(Delete::new(self.key.clone()));
-        let response = commit_with_retry(&self.session, &txn).await?;
+        let response = self.commit(&txn).await?;
 
         if self.maybe_in_flight {
             // A delayed put could create the key again after this delete.
@@ -131,7 +136,7 @@ impl Waiter {
             .limit(1);
         // Both branches do the same read. The condition only reports whether this waiter's key still exists.
         let txn = Txn::new().when(self.fence()).and_then(predecessor.clone()).or_else(predecessor);
-        let response = commit_with_retry(&self.session, &txn).await?;
+        let response = self.commit(&txn).await?;
 
         self.read_revision = response.header.revision;
         self.read_at = Instant::now();
@@ -144,7 +149,7 @@ impl Waiter {
         let same = Compare::mod_revision(self.key.clone(), Is::Equal, modified);
         let put = Put::new(&self.key, value).lease(self.session.lease());
         let txn = Txn::new().when(self.fence()).when(same).and_then(put);
-        commit_with_retry(&self.session, &txn).await.map(drop)
+        self.commit(&txn).await.map(drop)
     }
 
     /// Returns the error for a missing key: either the session ended and the key was deleted with its lease, or another
@@ -165,7 +170,8 @@ impl Waiter {
 
         let mut waiter = self.clone();
         loop {
-            let response = trace::detach(read_key(&waiter.session, &waiter.key)).await?;
+            let read = through_refusals(&self.session, &self.name, || read_key(&self.session, &self.key));
+            let response = trace::detach(read).await?;
             if response.first().is_none_or(|kv| kv.create_revision != waiter.created) {
                 return Ok(());
             }
@@ -251,7 +257,7 @@ impl Waiter {
             .and_then(Get::prefix(&prefix).max_create_revision(self.created - 1));
 
         loop {
-            let reading = commit_with_retry(&self.session, &read);
+            let reading = self.commit(&read);
             let response = self.session.client().bounded(self.name.as_bytes(), reading).await?;
             // The queue is read only if the fence holds, so a missing response means that this waiter's key is gone.
             let ahead = &response.get(0).ok_or_else(|| self.missing_key())?.kvs;
@@ -295,7 +301,7 @@ impl Waiter {
                 // The lease is alive, so the predecessor has unlocked, and needs no delay.
                 Ok(Some(_)) => return Ok(()),
                 Ok(None) => break,
-                Err(error) if is_transient(&error) => backoff.wait().await,
+                Err(error) if is_transient(&error) || error.is_refusal() => backoff.wait().await,
                 Err(error) => return Err(error),
             }
         }

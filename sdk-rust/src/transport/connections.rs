@@ -29,7 +29,7 @@ use super::token::{TokenStore, UsedToken};
 use super::unary_channel::{self, Method, TimedOut};
 use crate::backoff::Backoff;
 use crate::error::{Error, ErrorKind, Result};
-use crate::outage::{OutageLog, RequestTimer};
+use crate::outage::{self, OutageLog, RequestTimer};
 use crate::runtime;
 use crate::trace::{self, TraceParent};
 
@@ -489,6 +489,12 @@ impl Connections {
 
         let timer = RequestTimer::start();
         let response = runtime::within(&self.handle, self.attempts(call, ChannelKind::Kv, send)).await;
+        // Idempotent writes come from recipes, and include records that a role need not permit.
+        if let Err(error) = &response
+            && call.safety != Safety::Idempotent
+        {
+            outage::record_if_refusal(error);
+        }
         timer.finish(response).map_err(|error| self.name_rights(error, || request.rights()))
     }
 
@@ -508,6 +514,13 @@ impl Connections {
             "the port closed a plain connection; if it requires TLS, use https:// or set FOLKMOOT_CACERT";
         let text = format!("{advice}: {}", error.message());
         error.with_message(text)
+    }
+
+    /// Returns an error if the member has rejected the client certificate on every connection since `mark`.
+    pub(super) fn certificate_refusal(&self, link: &Link, kind: ChannelKind, mark: u64) -> Option<Error> {
+        let refusal = link.refusal_since(kind, mark)?;
+        let has_had_response = self.seen.cluster_id() != 0;
+        Some(if has_had_response { refusal.after_acceptance() } else { refusal })
     }
 
     /// Sends a call until it succeeds, fails for good or runs out of time.
@@ -583,7 +596,8 @@ impl Connections {
                     }
 
                     // The connection may have failed because the member rejects the client certificate.
-                    if has_connection_failed && let Some(refusal) = link.refusal_since(kind, connection_mark)
+                    if has_connection_failed
+                        && let Some(refusal) = self.certificate_refusal(&link, kind, connection_mark)
                     {
                         let refusal = refusal.with_maybe_applied(retries.is_in_doubt).caused_by(status);
                         // Retrying this member would fail the same way, but another member may trust the

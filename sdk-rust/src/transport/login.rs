@@ -88,9 +88,12 @@ impl Connections {
             return Ok(());
         }
 
-        // A late rotation of the password file is an outage, and must not end the watches of a running program. At the
-        // first login, the same state is more likely a mistake.
-        let awaits_rotation = refused.is_some() && matches!(password, Password::File(_));
+        // A refused first login is most likely a mistake, and a later one is an outage (C-17).
+        let was_accepted = refused.is_some();
+        let judged =
+            |error: Error| if was_accepted && error.is_refusal() { error.after_acceptance() } else { error };
+        // A call waits for a file that is just being replaced.
+        let awaits_rotation = was_accepted && matches!(password, Password::File(_));
         let until = Instant::now() + self.options.request_timeout;
         let mut backoff = Backoff::default();
         let mut has_warned = false;
@@ -102,7 +105,8 @@ impl Connections {
                     Attempt::NeedsNewPassword(Error::new(ErrorKind::AuthFailed, "the password file is empty"))
                 }
                 text => {
-                    let message = pb::AuthenticateRequest { name: name.clone(), password: text? };
+                    let message =
+                        pb::AuthenticateRequest { name: name.clone(), password: text.map_err(judged)? };
                     if let Some(error) = rotation.recent_refusal(&message.password) {
                         return Err(error);
                     }
@@ -120,11 +124,11 @@ impl Connections {
                     rotation.end();
                     return Ok(());
                 }
-                Attempt::WrongPassword { password, error } if awaits_rotation => {
-                    return Err(rotation.refused(password, error));
+                Attempt::WrongPassword { password, error } => {
+                    return Err(rotation.refused(password, judged(error)));
                 }
-                Attempt::NeedsNewPassword(error) if awaits_rotation => error,
-                Attempt::WrongPassword { error, .. } | Attempt::NeedsNewPassword(error) => return Err(error),
+                Attempt::NeedsNewPassword(error) if awaits_rotation => judged(error),
+                Attempt::NeedsNewPassword(error) => return Err(judged(error)),
             };
 
             if !has_warned {
@@ -189,7 +193,7 @@ impl Connections {
                     }
 
                     // A rejected client certificate explains the failure better. It is final once all members agree.
-                    match link.refusal_since(ChannelKind::General, connection_mark) {
+                    match self.certificate_refusal(&link, ChannelKind::General, connection_mark) {
                         Some(refusal) if self.all_refuse(&mut refusers, index) => return Err(refusal),
                         Some(refusal) => refusal,
                         None => error,

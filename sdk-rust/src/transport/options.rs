@@ -12,6 +12,9 @@ use crate::error::{Error, ErrorKind, Result};
 
 const CONNECT_TIMEOUT_DEFAULT: Duration = Duration::from_secs(2);
 const REQUEST_TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
+/// Default of `FOLKMOOT_KEEP_EXPIRED_SECONDS`, and its limit.
+#[doc(hidden)]
+pub const KEEP_EXPIRED_MAX: Duration = Duration::from_secs(300);
 /// Default of `FOLKMOOT_MAX_VIEW_BYTES`.
 const VIEW_BYTES_DEFAULT: usize = 64 << 20;
 
@@ -87,6 +90,8 @@ pub(crate) struct Options {
     pub bind_leases: Option<BindLeases>,
     /// Most bytes that one view or list holds.
     pub view_bytes_max: usize,
+    /// How long the expired instances of an empty service stay in use.
+    pub keep_expired: Duration,
     /// A caller-supplied runtime to use instead of this crate's own.
     pub runtime: Option<tokio::runtime::Handle>,
     /// Replaces the connections to the one endpoint.
@@ -110,6 +115,7 @@ impl Default for Options {
             bind_leases: None,
             runtime: None,
             view_bytes_max: VIEW_BYTES_DEFAULT,
+            keep_expired: KEEP_EXPIRED_MAX,
             sockets: None,
             author: None,
         }

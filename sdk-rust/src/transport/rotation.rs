@@ -1,4 +1,4 @@
-//! The time in which the password file and the store disagree (C-17).
+//! The time in which the store refuses the client's password (C-17).
 
 use std::time::Duration;
 
@@ -33,8 +33,10 @@ impl Rotation {
 
     /// Records that a member has refused `password`, and returns the error for the caller.
     pub fn refused(&mut self, password: String, error: Error) -> Error {
-        self.warn(&error);
-        let error = error.awaiting_rotation();
+        // The caller reports a refused first login.
+        if error.was_accepted() {
+            self.warn(&error);
+        }
         let retry_at = Instant::now() + self.duration().clamp(PAUSE_MIN, PAUSE_MAX);
         self.refusal = Some(Refusal { password, error: error.clone(), retry_at });
         error

@@ -3,6 +3,7 @@
 //! While a thread has such a store, it replaces the clocks and the Unix sockets. Only the tests in `virtual_time` start one.
 
 mod model;
+mod users;
 
 use std::cell::RefCell;
 use std::io;
@@ -19,6 +20,8 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use self::model::{Model, Status};
+use self::users::User;
+pub use self::users::{enable_auth, password_file};
 
 /// Interval at which leases expire.
 pub const TICK: Duration = Duration::from_millis(100);
@@ -42,6 +45,12 @@ pub enum Fault {
     LostResponses,
     /// Puts and new leases are refused.
     Full,
+    /// The user has no permission for any key. This fault and the next two need [`enable_auth`].
+    MissingRole,
+    /// The password changes, and the password file follows at the end.
+    LatePassword,
+    /// The same with an API token.
+    LateToken,
 }
 
 struct Store {
@@ -51,6 +60,7 @@ struct Store {
     /// Wakes all calls after a new revision, and at the end of a fault.
     changes: watch::Sender<()>,
     model: Model,
+    user: Option<User>,
 }
 
 /// Replaces the store of this thread.
@@ -61,6 +71,7 @@ pub fn start() {
         connections: JoinSet::new(),
         changes: watch::Sender::new(()),
         model: Model::default(),
+        user: None,
     }));
     tokio::spawn(async {
         loop {
@@ -134,6 +145,10 @@ pub fn outage(fault: Fault, length: Duration) -> impl Future<Output = ()> {
     with_store(|store| {
         store.fault = Some(fault);
         store.model.is_full = fault == Fault::Full;
+        if let Some(user) = &mut store.user {
+            user.begin_fault(fault);
+            store.changes.send_replace(());
+        }
         if fault == Fault::Crash {
             store.connections.abort_all();
         }
@@ -143,6 +158,9 @@ pub fn outage(fault: Fault, length: Duration) -> impl Future<Output = ()> {
         with_store(|store| {
             if fault == Fault::LostResponses {
                 store.connections.abort_all();
+            }
+            if let Some(user) = &store.user {
+                user.write_file();
             }
             store.fault = None;
             store.model.is_full = false;
@@ -170,6 +188,7 @@ async fn serve(
 ) -> Option<()> {
     let (head, mut body) = request.into_parts();
     let method = head.uri.path().rsplit('/').next()?;
+    let token = head.headers.get("token").map_or("", |token| token.to_str().unwrap());
     with(|model| model.calls.push(method.into()));
     if head.headers.contains_key("traceparent") {
         with(|model| model.traced_calls.push(method.into()));
@@ -206,7 +225,8 @@ async fn serve(
             {
                 sleep_until(end).await;
             }
-            match with(|model| answer(model, method, request, &mut watches)) {
+            let intercepted = users::intercept(method, token, &request);
+            match intercepted.unwrap_or_else(|| with(|model| answer(model, method, request, &mut watches))) {
                 Ok(response) => send(response)?,
                 Err(status) => break 'call status,
             }
@@ -214,6 +234,15 @@ async fn serve(
             if !is_streaming {
                 break 'call OK;
             }
+        }
+
+        if !watches.is_empty()
+            && let Err(status) = users::check_login(token)
+        {
+            break status;
+        }
+        if fault() == Some(Fault::MissingRole) {
+            watches.drain(..).try_for_each(|watch| send(users::denial_of(&watch)))?;
         }
         for watch in &mut watches {
             let events = with(|model| model.events_for(watch));

@@ -20,7 +20,7 @@ pub type Status = (&'static str, &'static str);
 
 pub const NO_LEASE: Status = ("5", "etcdserver: requested lease not found");
 pub const NO_SPACE: Status = ("8", "etcdserver: mvcc: database space exceeded");
-const DENIED: Status = ("7", "etcdserver: permission denied");
+pub const DENIED: Status = ("7", "etcdserver: permission denied");
 
 #[derive(Default)]
 pub struct Model {

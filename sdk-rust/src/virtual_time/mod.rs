@@ -6,6 +6,7 @@
 mod metrics;
 mod observability;
 mod outages;
+mod refusals;
 mod spares;
 mod stampede;
 mod takeover;
@@ -46,7 +47,10 @@ impl Case {
 }
 
 fn connect(request_timeout: Duration) -> Client {
-    let builder = Client::builder().endpoints(["unix://store"]).request_timeout(request_timeout);
+    let mut builder = Client::builder().endpoints(["unix://store"]).request_timeout(request_timeout);
+    if let Some(file) = store::password_file() {
+        builder = builder.auth_file("app", file);
+    }
     builder.ignore_environment().on_current_runtime().connect_lazy().unwrap()
 }
 

@@ -58,6 +58,7 @@ const RECIPES: &[Recipe] = &[
     Recipe::Config,
 ];
 const FAULTS: &[Fault] = &[Fault::Crash, Fault::Stall, Fault::Partition, Fault::LostResponses, Fault::Full];
+const REFUSALS: &[Fault] = &[Fault::MissingRole, Fault::LatePassword, Fault::LateToken];
 
 #[derive(Clone, Copy, Debug)]
 struct Plan {
@@ -70,14 +71,15 @@ struct Plan {
 }
 
 impl Plan {
-    fn of(seed: u64) -> Self {
+    fn of(seed: u64, faults: &[Fault]) -> Self {
         let mut random = StdRng::seed_from_u64(seed);
         let recipe = *RECIPES.choose(&mut random).unwrap();
-        let fault = *FAULTS.choose(&mut random).unwrap();
+        let fault = *faults.choose(&mut random).unwrap();
         let ttl = *[5 * SECOND, 15 * SECOND].choose(&mut random).unwrap();
 
-        // Opening a reader is a call that fails without the store, and reports that (R-5, CF-4).
-        let may_start_without_store = !matches!(recipe, Recipe::Subscribe);
+        // Opening a reader is a call that fails without the store, and reports that (R-5, CF-4). A refusal at the
+        // start ends every recipe (C-17).
+        let may_start_without_store = !matches!(recipe, Recipe::Subscribe) && !REFUSALS.contains(&fault);
         #[cfg(feature = "config")]
         let may_start_without_store = may_start_without_store && !matches!(recipe, Recipe::Config);
         let moment = match may_start_without_store && random.random_ratio(1, 8) {
@@ -266,7 +268,12 @@ fn check_fences() {
 }
 
 /// Returns the time from the end of the outage until the recipe worked again, or why it did not.
-async fn try_outage(client: Client, plan: Plan) -> Result<Duration, String> {
+async fn try_outage(plan: Plan) -> Result<Duration, String> {
+    if REFUSALS.contains(&plan.fault) {
+        store::enable_auth();
+    }
+    let client = connect(REQUEST_TIMEOUT);
+
     let trial =
         Trial { plan, working: Default::default(), worked: RefCell::default(), last_tick: Cell::new(0) };
     let recovery = async {
@@ -298,6 +305,15 @@ async fn try_outage(client: Client, plan: Plan) -> Result<Duration, String> {
 
 #[test]
 fn c_14_each_recipe_works_again_after_each_outage() {
+    try_outages(FAULTS);
+}
+
+#[test]
+fn c_17_each_recipe_works_again_after_each_outage_of_its_credentials() {
+    try_outages(REFUSALS);
+}
+
+fn try_outages(faults: &[Fault]) {
     let setting = |name, default| std::env::var(name).map_or(default, |text: String| text.parse().unwrap());
     let start = setting("START", 1);
     let count = setting("OUTAGES", OUTAGES_DEFAULT);
@@ -305,9 +321,8 @@ fn c_14_each_recipe_works_again_after_each_outage() {
     let mut failures = Vec::new();
     let mut slowest = Duration::ZERO;
     for seed in start..start + count {
-        let plan = Plan::of(seed);
-        let outcome =
-            std::panic::catch_unwind(|| run(REQUEST_TIMEOUT, async |client| try_outage(client, plan).await));
+        let plan = Plan::of(seed, faults);
+        let outcome = std::panic::catch_unwind(|| run(REQUEST_TIMEOUT, async |_| try_outage(plan).await));
         match outcome.unwrap_or_else(|_| Err("broke a guarantee".to_owned())) {
             Ok(recovery) => slowest = slowest.max(recovery),
             Err(why) => failures.push(format!("START={seed} {plan:?} {why}")),

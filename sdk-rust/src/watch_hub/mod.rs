@@ -15,12 +15,13 @@ use tokio::sync::mpsc;
 
 use self::cursor::Cursor;
 use self::queue::Queue;
+use crate::outage::Acceptance;
 use crate::transport::Connections;
 
 const WATCHES_MAX: usize = 200;
 
 /// Parameters of a watch. Its keys include the namespace prefix.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub(crate) struct Spec {
     pub key: Bytes,
     pub end: Bytes,
@@ -34,6 +35,8 @@ pub(crate) struct Spec {
     pub fail_when_full: bool,
     /// A revision with more bytes of events ends the watch as compacted.
     pub revision_bytes_max: usize,
+    /// Recorded once the store has let this client read or watch the keys.
+    pub acceptance: Acceptance,
 }
 
 /// The stream's side of a watch.

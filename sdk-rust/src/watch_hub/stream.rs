@@ -14,6 +14,7 @@ use folkmoot_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use folkmoot_proto::etcdserverpb::watch_client::WatchClient;
 use folkmoot_proto::etcdserverpb::watch_create_request::FilterType;
 use folkmoot_proto::etcdserverpb::watch_request::RequestUnion;
+use futures_util::future::OptionFuture;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
@@ -32,17 +33,25 @@ const SILENCE_MAX: Duration = Duration::from_secs(30);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(25);
 /// Timeout for the response to a progress request.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(5);
+/// Interval at which a refused watch causes a new login, which interrupts the other watches of its stream.
+const LOGIN_INTERVAL: Duration = Duration::from_secs(30);
+
+/// The state of a watch that the store has accepted, and now refuses.
+struct Refusal {
+    since: Instant,
+    backoff: Backoff,
+}
 
 struct Watch {
     entry: Entry,
-    /// Id of the watch on the current stream; `None` while it is paused or the stream is closed.
+    /// Id of the watch on the current stream; `None` while it is paused or refused, or the stream is closed.
     wire_id: Option<i64>,
     /// Whether the watch waits until its consumer drains the queue.
     is_paused: bool,
     /// Whether this watch has received an event on the current stream. Until it has, the member might ignore progress
     /// requests.
     has_event: bool,
-    /// Number of token renewals that this watch has triggered since a member last accepted the watch.
+    /// Number of token renewals since a member last accepted this watch.
     renewals: u32,
     /// Newest revision that this watch has received, or 0. The store has certainly reached it.
     reached: i64,
@@ -51,9 +60,15 @@ struct Watch {
     mark_at_create: Option<Mark>,
     /// Revision of the member when it confirmed the latest create request; `None` until then.
     confirmed_at: Option<i64>,
+    refusal: Option<Box<Refusal>>,
 }
 
 impl Watch {
+    /// Returns the name of the watch in the log.
+    fn name(&self) -> String {
+        String::from_utf8_lossy(&self.entry.spec.key).into_owned()
+    }
+
     /// Records that the member has sent all events up to the revision of `header`.
     fn advance(&mut self, header: pb::ResponseHeader) {
         self.reached = self.reached.max(header.revision);
@@ -92,6 +107,10 @@ struct Stream {
     token: UsedToken,
     bookmark: Bookmark,
     backoff: Backoff,
+    /// When the refused watches are sent again, if there are any.
+    retry_at: Option<Instant>,
+    /// When this stream last requested a new token.
+    renewed_at: Instant,
     /// Index of the member whose stream has just failed. The next connection prefers another one.
     avoid: Option<usize>,
     /// Index of the member that the stream is connected to.
@@ -124,6 +143,8 @@ pub(crate) async fn run(
         token: None,
         bookmark: Bookmark::default(),
         backoff: Backoff::default(),
+        retry_at: None,
+        renewed_at: Instant::now(),
         avoid: None,
         member: 0,
         has_responded: false,
@@ -183,10 +204,7 @@ impl Stream {
         // Queue the create requests of all watches. They are sent once the call is open.
         let (out, requests) = mpsc::unbounded_channel();
         self.out = Some(out);
-        let ids: Vec<u64> = self.watches.keys().copied().collect();
-        for id in ids {
-            self.create(id);
-        }
+        self.create_all();
 
         let connections = self.connections.clone();
         let (index, link) = connections.pick(self.avoid);
@@ -254,6 +272,7 @@ impl Stream {
         self.is_progress_ordered = None;
 
         loop {
+            let retry_due = OptionFuture::from(self.retry_at.map(tokio::time::sleep_until));
             tokio::select! {
                 message = responses.message() => match message {
                     Ok(Some(response)) => {
@@ -272,7 +291,7 @@ impl Stream {
                             Next::Renew => {
                                 // Log in again even if the client already has a newer token than the stream's, because
                                 // the newer token could be outdated too. Old etcd versions report an outdated token as
-                                // "permission denied", and a second denial ends the watch.
+                                // "permission denied", and a second denial counts as a refusal.
                                 self.renew(&connections.current_token()).await;
                                 return "token rejected";
                             }
@@ -284,6 +303,7 @@ impl Stream {
                     }
                     Err(status) => return self.broken(index, status).await,
                 },
+                Some(()) = retry_due => self.retry_refused(),
                 is_ordered = &mut order_check, if self.is_progress_ordered.is_none() => {
                     self.is_progress_ordered = Some(is_ordered);
                 }
@@ -342,10 +362,10 @@ impl Stream {
         match status::fault(&status) {
             Fault::NotSent | Fault::Broken => self.connections.failed(index),
             Fault::Refused | Fault::Denied => {
-                // Retrying would fail the same way, so end every watch.
+                // Another member would respond in the same way.
                 if matches!(status.code(), tonic::Code::PermissionDenied | tonic::Code::Unimplemented) {
                     let name = self.connections.link(index).name.clone();
-                    self.end_all(&status::error(status, &name));
+                    self.fail_all(&status::error(status, &name));
                 }
             }
             // The member has responded, so it is not marked. The stream reopens at another one.
@@ -354,16 +374,60 @@ impl Stream {
         "stream failed"
     }
 
-    /// Replaces the `refused` token. A login that is rejected for good ends all watches; after any other error, the
-    /// next stream tries again.
+    /// Replaces the `refused` token. If that fails, the next stream tries again.
     async fn renew(&mut self, refused: &UsedToken) {
-        match self.connections.renew_token(refused).await {
-            Ok(()) => {}
-            Err(error) if error.kind() == ErrorKind::AuthFailed && !error.awaits_rotation() => {
-                self.end_all(&error)
-            }
-            // The limit of renewals is for new tokens that fail too. An outage of any length must not use it up.
-            Err(_) => self.watches.values_mut().for_each(|watch| watch.renewals = 0),
+        self.renewed_at = Instant::now();
+        let Err(error) = self.connections.renew_token(refused).await else { return };
+
+        // An outage of any length must not use up the renewals.
+        self.watches.values_mut().for_each(|watch| watch.renewals = 0);
+        if error.is_refusal() {
+            self.fail_all(&error);
+        }
+    }
+
+    /// Ends a watch with `error`, unless it outlasts that. It then leaves the stream until its next attempt (W-2).
+    fn fail(&mut self, id: u64, error: Error) {
+        let Some(watch) = self.watches.get_mut(&id) else { return };
+        if !watch.entry.spec.acceptance.outlasts(&error) {
+            return self.end(id, error);
+        }
+        let Some(wire_id) = watch.wire_id.take() else { return };
+        self.watch_by_wire_id.remove(&wire_id);
+        watch.entry.cursor.disconnected();
+        watch.entry.queue.push_connected(false);
+
+        if watch.refusal.is_none() {
+            tracing::warn!(error = error.as_field(), name = watch.name(), "watch was refused, will retry");
+        }
+        let now = Instant::now();
+        let refusal = watch
+            .refusal
+            .get_or_insert_with(|| Box::new(Refusal { since: now, backoff: Backoff::default() }));
+        let due = now + refusal.backoff.next_after(&error);
+        self.retry_at = Some(self.retry_at.map_or(due, |other| other.min(due)));
+    }
+
+    fn fail_all(&mut self, error: &Error) {
+        let ids: Vec<u64> = self.watches.keys().copied().collect();
+        for id in ids {
+            self.fail(id, error.clone());
+        }
+    }
+
+    /// Sends the refused watches again. The stream's token may be outdated by now, or another may have more permissions.
+    fn retry_refused(&mut self) {
+        if self.renewed_at.elapsed() >= LOGIN_INTERVAL {
+            self.watches.values_mut().for_each(|watch| watch.renewals = 0);
+        }
+        self.create_all();
+    }
+
+    fn create_all(&mut self) {
+        self.retry_at = None;
+        let ids: Vec<u64> = self.watches.keys().copied().collect();
+        for id in ids {
+            self.create(id);
         }
     }
 
@@ -443,6 +507,7 @@ impl Stream {
                     reached: 0,
                     mark_at_create: None,
                     confirmed_at: None,
+                    refusal: None,
                 };
                 self.watches.insert(id, watch);
                 if self.out.is_some() {
@@ -583,7 +648,13 @@ impl Stream {
 
         // The token was accepted, so allow the full number of renewals again when it expires.
         watch.renewals = 0;
+        watch.entry.spec.acceptance.record();
         watch.entry.queue.push_connected(true);
+        if let Some(refusal) = watch.refusal.take() {
+            let duration = Duration::from_secs(refusal.since.elapsed().as_secs());
+            // A warning too, so that no filter shows the start without the end.
+            tracing::warn!(name = watch.name(), ?duration, "watch is accepted again");
+        }
 
         let revision = response.header.map_or(0, |header| header.revision);
         watch.confirmed_at = Some(revision);
@@ -648,7 +719,7 @@ impl Stream {
         self.watches.get_mut(self.watch_by_wire_id.get(&wire_id)?)
     }
 
-    /// Ends a watch that the member has rejected.
+    /// Fails a watch that the member has rejected.
     fn refused(&mut self, id: u64, kind: ErrorKind, reason: &str) {
         // If the reason is a gRPC status as formatted by Go, only its description is used.
         let text = reason.split_once(" desc = ").map_or(reason, |(_, text)| text);
@@ -658,7 +729,7 @@ impl Stream {
         let spec = self.watches.get(&id).map(|watch| &watch.entry.spec);
         let rights = || spec.iter().map(|spec| right("read", &spec.key, &spec.end)).collect();
         let error = self.connections.name_rights(error, rights);
-        self.end(id, error);
+        self.fail(id, error);
     }
 
     /// Handles a watch that the member has rejected or cancelled. A compaction or a final rejection ends that watch. An
@@ -696,7 +767,12 @@ impl Stream {
             // Old etcd versions report an outdated token as a denial, so a denial gets one renewal too.
             let renewals_max = if denied { 1 } else { RENEWALS_MAX };
             if watch.renewals < renewals_max && self.connections.options.credentials.is_some() {
-                watch.renewals += 1;
+                // One login serves all watches of the stream.
+                let renewals = watch.renewals + 1;
+                self.watches
+                    .values_mut()
+                    .filter(|watch| !watch.is_paused)
+                    .for_each(|watch| watch.renewals = renewals);
                 return Next::Renew;
             }
             let kind = if denied { ErrorKind::PermissionDenied } else { ErrorKind::AuthFailed };

@@ -151,6 +151,34 @@ on_each! {
         assert_eq!(error.message(), r#"watch rejected: etcdserver: permission denied user="guest" access=read key="k""#);
     }
 
+    async fn w_2_a_refused_watch_resumes_without_a_gap_and_delays_no_other(server) {
+        let root = server.root().await;
+        support::create_root(&root).await;
+        let auth = root.auth();
+        auth.user_add("app", Some("secret")).await.unwrap();
+        for name in ["kept", "revoked"] {
+            auth.role_add(name).await.unwrap();
+            auth.role_grant(name, Keys::prefix(name), folkmoot_client::Access::Read).await.unwrap();
+            auth.user_grant_role("app", name).await.unwrap();
+        }
+        auth.enable().await.unwrap();
+        let builder = Client::builder().endpoints([server.endpoint()]).request_timeout(support::HANG_TIMEOUT);
+        let client = builder.auth("app", "secret").connect().await.unwrap();
+        let mut revoked = client.watch("revoked").open().await.unwrap();
+        let mut kept = client.watch("kept").open().await.unwrap();
+
+        auth.user_revoke_role("app", "revoked").await.unwrap();
+        let missed = root.put("revoked", "").await.unwrap().header.revision;
+        // A new watch fails only after a new login, so both kinds of watch have been refused by then.
+        let mut late = client.watch("revoked").from_revision(1).open().await.unwrap();
+        soon("the refusal", late.next()).await.unwrap().unwrap_err();
+        root.put("kept", "").await.unwrap();
+        soon("the other put", kept.next()).await.unwrap().unwrap();
+
+        auth.user_grant_role("app", "revoked").await.unwrap();
+        assert_eq!(soon("the missed put", revoked.next()).await.unwrap().unwrap().revision, missed);
+    }
+
     async fn an_invalid_watch_is_rejected(server) {
         let client = server.client().await;
         assert_eq!(

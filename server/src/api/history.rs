@@ -13,7 +13,7 @@ use folkmoot_proto::folkmootpb as pb;
 use tonic::Status;
 
 use crate::limits::{WorkLength, current_usage, read_in_background};
-use crate::member::NodeHandle;
+use crate::member::{NodeHandle, wall_ms};
 use crate::wire::status;
 
 /// The `History` service.
@@ -83,7 +83,14 @@ impl History {
         caller: &Caller,
         request: pb::ChangesRequest,
     ) -> Result<pb::ChangesResponse, Status> {
-        let pb::ChangesRequest { ranges, from_revision, from_index, value_bytes_max } = request;
+        let pb::ChangesRequest {
+            ranges,
+            from_revision,
+            from_index,
+            value_bytes_max,
+            age_ms_max,
+            only_deletions,
+        } = request;
         if ranges.len() > CHANGES_RANGES_MAX {
             return Err(Status::invalid_argument(format!(
                 "too many ranges, use wider ones or several requests count={} max={CHANGES_RANGES_MAX}",
@@ -93,10 +100,11 @@ impl History {
         let ranges =
             ranges.into_iter().map(|range| KeyRange::from_wire(range.key, range.range_end)).collect();
         let from = Revision { main: from_revision, sub: from_index };
-        let limits = page_limits(value_bytes_max);
+        let limits = PageLimits { only_deletions, ..page_limits(value_bytes_max) };
 
         let read = self.read_ranges("Changes", caller, ranges, move |reader, ranges| {
-            reader.changes(ranges, from, limits)
+            let oldest = Revision::start_of(oldest_revision_within(reader, age_ms_max)?);
+            reader.changes(ranges, from.max(oldest), limits)
         });
         let page = read.await?;
         Ok(pb::ChangesResponse {
@@ -106,6 +114,7 @@ impl History {
             next_index: page.next.sub,
             more: page.next.main <= page.revision,
             compact_revision: page.compact_revision.max(0),
+            now_ms: wall_ms().cast_signed(),
         })
     }
 
@@ -187,7 +196,8 @@ impl History {
 
         let auth = self.node.authenticator().load();
         let versions = versions.into_iter().map(|version| to_wire(version, &range, &auth)).collect();
-        Ok(pb::VersionsResponse { header: self.node.header(revision), versions, more })
+        let now_ms = jiff::Timestamp::now().as_millisecond();
+        Ok(pb::VersionsResponse { header: self.node.header(revision), versions, more, now_ms })
     }
 
     /// Returns the users that wrote several puts.
@@ -229,6 +239,17 @@ impl History {
             RevisionAt::TooEarly { oldest_ms } => Err(too_early(oldest_ms)),
         }
     }
+}
+
+/// Returns the first revision that is younger than `age_ms_max`; 0 if all are, or if the age is 0.
+fn oldest_revision_within(reader: &Reader, age_ms_max: u32) -> Result<i64, Failure> {
+    if age_ms_max == 0 {
+        return Ok(0);
+    }
+    Ok(match reader.revision_at(wall_ms().saturating_sub(age_ms_max.into()))? {
+        RevisionAt::Found { revision, .. } => revision + 1,
+        RevisionAt::TooEarly { .. } => 0,
+    })
 }
 
 fn too_early(oldest_ms: Option<u64>) -> Status {
@@ -305,6 +326,7 @@ fn change_to_wire(change: KeyChange) -> pb::Change {
         lease: LeaseId::to_wire(lease),
         deleted: value.is_none(),
         is_expiry: value.is_none() && is_expiry(lease, stamp),
+        is_disconnect: stamp.is_some_and(Stamp::is_disconnect),
         value: value.unwrap_or_default(),
         has_previous: previous.is_some(),
         previous: previous.unwrap_or_default(),

@@ -29,6 +29,7 @@ pub mod watch;
 mod work;
 
 pub use certificates::{Certificates, acceptor_for};
+pub use clock::wall_ms;
 pub use core_thread::CoreThread;
 pub use handle::{BackupRequest, NodeHandle};
 pub use inbox::Inbox;

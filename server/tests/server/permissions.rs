@@ -136,6 +136,8 @@ fn table() -> Vec<(&'static str, Bytes, Outcomes)> {
         from_revision: 2,
         from_index: 1,
         value_bytes_max: 1,
+        age_ms_max: 1,
+        only_deletions: true,
     };
     let deletions = |range_end: &str| DeletionsRequest {
         key: bytes("k/"),

@@ -43,12 +43,13 @@ fn ranges() -> impl Strategy<Value = KeyRange> {
 /// The amounts of work select each way of reading: `rev` rows only, `idx` rows, and `rev` rows after too many of those.
 fn page_limits() -> impl Strategy<Value = PageLimits> {
     let work = prop_oneof![0..1500usize, 1500..12_000usize, Just(1usize << 30)];
-    (1..7usize, 0..1000usize, work, 0..6usize).prop_map(
-        |(count_max, bytes_max, work_bytes_max, value_bytes_max)| PageLimits {
+    (1..7usize, 0..1000usize, work, 0..6usize, any::<bool>()).prop_map(
+        |(count_max, bytes_max, work_bytes_max, value_bytes_max, only_deletions)| PageLimits {
             count_max,
             bytes_max,
             work_bytes_max,
             value_bytes_max,
+            only_deletions,
         },
     )
 }
@@ -127,7 +128,8 @@ impl Recorded {
             is_truncated,
             ..change.clone()
         };
-        (change.revision >= from.max(compacted)).then_some(shown)
+        let is_wanted = change.value.is_none() || !limits.only_deletions;
+        (is_wanted && change.revision >= from.max(compacted)).then_some(shown)
     }
 }
 

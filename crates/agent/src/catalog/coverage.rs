@@ -48,9 +48,9 @@ pub(crate) fn is_service_name(name: &str) -> bool {
     (1..=NAME_BYTES_MAX).contains(&name.len()) && !name.contains('/')
 }
 
-/// Returns whether every interface sends calls to this instance.
+/// Returns whether this instance is registered, and every interface sends calls to it.
 pub(super) fn is_usable(instance: &Instance) -> bool {
-    instance.health == Health::Up && instance.weight != 0
+    instance.health == Health::Up && instance.weight != 0 && !instance.is_expired
 }
 
 impl View {

@@ -5,7 +5,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
-use folkmoot_client::recipes::registry::Instance;
+use folkmoot_client::recipes::registry::{Instance, ServiceView};
 use folkmoot_client::{Client, ErrorKind, Get, KeyValue, PrefixView, ViewEvent};
 use futures_util::{StreamExt as _, stream};
 use rand::seq::SliceRandom as _;
@@ -207,10 +207,23 @@ impl Namespace {
     /// subscription would keep a second copy of each instance.
     async fn follow(&self, client: &Client) -> folkmoot_client::Result<Infallible> {
         loop {
-            let mut keys = self.layout.view(&client.with_view_limit(self.bytes_max), None).await?;
+            let mut keys = self.open(&client.with_view_limit(self.bytes_max), None).await?;
             self.start_from(&keys).await;
             self.follow_changes(&mut keys, None).await?;
         }
+    }
+
+    /// Starts to follow one spelling of a service, or all services. An expired node is gone at once.
+    pub(super) async fn open(
+        &self,
+        client: &Client,
+        spelling: Option<&str>,
+    ) -> folkmoot_client::Result<ServiceView> {
+        let is_of_nodes = self.view.borrow().is_of_nodes;
+        if is_of_nodes {
+            return ServiceView::without_expired(client, &self.layout, spelling).await;
+        }
+        ServiceView::open(client, &self.layout, spelling).await
     }
 
     /// Watches one key that is no record, so that the view reports an outage also while it follows no service.
@@ -229,14 +242,15 @@ impl Namespace {
     }
 
     /// Makes one spelling of a service in the view equal to its keys.
-    pub(super) fn copy(&self, view: &mut View, keys: &PrefixView, spelling: &str) {
+    pub(super) fn copy(&self, view: &mut View, records: &ServiceView, spelling: &str) {
+        let keys = records.registered();
         INVALID_RECORDS.add(keys.skipped());
-        let (put, removed) = view.difference(Some(spelling), keys.values().filter_map(|kv| self.read(kv)));
+        let (put, removed) = view.difference(Some(spelling), self.instances(records));
         if self.contradicts(view, keys, spelling) {
             tracing::warn!(service = ?spelling, "store was rolled back or replaced, serving its records now");
         }
         view.apply(keys.revision(), put, &removed);
-        self.note_source(view, keys, spelling);
+        self.note_source(view, records, spelling);
     }
 
     /// Returns whether no later changes can have led from the view to these keys.
@@ -250,22 +264,25 @@ impl Namespace {
     }
 
     /// Records that the view has the current keys of a spelling.
-    fn note_source(&self, view: &mut View, keys: &PrefixView, spelling: &str) {
+    fn note_source(&self, view: &mut View, records: &ServiceView, spelling: &str) {
+        let keys = records.registered();
+        // The prefix of a framework can have other keys, which would falsify the count. Expired instances go out of use
+        // without a change in the store.
+        let can_resume = !self.layout.is_foreign() && records.expired().next().is_none();
         let source = Source {
             revision: keys.revision(),
-            bytes: keys.values().map(|kv| kv.key.len() + kv.value.len()).sum(),
+            bytes: records.values().map(|kv| kv.key.len() + kv.value.len()).sum(),
             is_partial: keys.is_partial(),
-            // The prefix of a framework can have other keys, which would falsify the count.
-            checkpoint: Checkpoint::of(keys).filter(|_| !self.layout.is_foreign()),
+            checkpoint: Checkpoint::of(keys).filter(|_| can_resume),
         };
         view.followed_mut(spelling).sources.insert(spelling.into(), source);
     }
 
     /// Makes the view equal to the keys, and marks it as ready and current.
-    async fn start_from(&self, keys: &PrefixView) {
+    async fn start_from(&self, records: &ServiceView) {
+        let keys = records.registered();
         INVALID_RECORDS.add(keys.skipped());
-        let (put, removed) =
-            self.view.borrow().difference(None, keys.values().filter_map(|kv| self.read(kv)));
+        let (put, removed) = self.view.borrow().difference(None, self.instances(records));
         self.view.send_modify(|view| {
             view.apply(keys.revision(), put, &removed);
             view.is_partial = keys.is_partial();
@@ -296,7 +313,7 @@ impl Namespace {
     /// For a spelling, returns instead of taking the last usable instance, whose successor may have another spelling.
     pub(super) async fn follow_changes(
         &self,
-        keys: &mut PrefixView,
+        keys: &mut ServiceView,
         spelling: Option<&str>,
     ) -> folkmoot_client::Result<()> {
         // A change costs time in proportion to its service, so a large and busy one would make the view fall behind.
@@ -304,8 +321,8 @@ impl Namespace {
         let mut next_apply = Instant::now();
         loop {
             let start = Instant::now();
-            if !changed.is_empty() && start >= next_apply {
-                if spelling.is_some_and(|spelling| self.takes_last_usable(keys, spelling)) {
+            if !changed.is_empty() && !keys.is_undecided() && start >= next_apply {
+                if spelling.is_some_and(|spelling| self.takes_last_usable(keys.registered(), spelling)) {
                     return Ok(());
                 }
                 self.apply(keys, spelling, std::mem::take(&mut changed));
@@ -315,9 +332,10 @@ impl Namespace {
                 }
             }
 
+            let can_apply = !changed.is_empty() && !keys.is_undecided();
             let event = tokio::select! {
                 event = keys.next() => event?,
-                () = sleep_until(next_apply.into()), if !changed.is_empty() => continue,
+                () = sleep_until(next_apply.into()), if can_apply => continue,
             };
 
             // Returning `false` sets the flag without waking the readers of the view.
@@ -325,9 +343,9 @@ impl Namespace {
                 match spelling {
                     Some(name) => {
                         view.followed_mut(name).sources.entry(name.into()).or_default().is_partial =
-                            keys.is_partial()
+                            keys.registered().is_partial()
                     }
-                    None => view.is_partial = keys.is_partial(),
+                    None => view.is_partial = keys.registered().is_partial(),
                 }
                 false
             });
@@ -374,21 +392,25 @@ impl Namespace {
         self.layout.read(kv).map(|instance| self.exported(instance))
     }
 
+    fn instances(&self, records: &ServiceView) -> impl Iterator<Item = Instance> {
+        records.values().filter_map(|kv| records.instance(&kv.key)).map(|instance| self.exported(instance))
+    }
+
     /// Copies the current state of the changed keys into the view.
-    fn apply(&self, keys: &PrefixView, spelling: Option<&str>, changed: BTreeSet<Vec<u8>>) {
+    fn apply(&self, records: &ServiceView, spelling: Option<&str>, changed: BTreeSet<Vec<u8>>) {
         let mut put = Vec::new();
         let mut removed = Vec::new();
         for key in changed {
-            if let Some(instance) = keys.get(&key).and_then(|kv| self.read(kv)) {
-                put.push(instance);
+            if let Some(instance) = records.instance(&key) {
+                put.push(self.exported(instance));
             } else if let Some((service, id)) = self.layout.names(&key) {
                 removed.push((service.into(), id.into()));
             }
         }
         self.view.send_modify(|view| {
-            view.apply(keys.revision(), put, &removed);
+            view.apply(records.registered().revision(), put, &removed);
             if let Some(spelling) = spelling {
-                self.note_source(view, keys, spelling);
+                self.note_source(view, records, spelling);
             }
         });
     }
@@ -477,6 +499,7 @@ impl Namespace {
         let is_current = |view: &View| {
             // Only the requested service is compared, or else all services that the view holds completely.
             let is_compared = |instance: &&Instance| match &stored_name {
+                _ if instance.is_expired => false,
                 Some(name) => *name == instance.service,
                 None => !self.may_lack_records(view, &instance.service),
             };

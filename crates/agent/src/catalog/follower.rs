@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
-use folkmoot_client::{Client, Keys, PrefixView};
+use folkmoot_client::recipes::registry::ServiceView;
+use folkmoot_client::{Client, Keys};
 use futures_util::future::select_all;
 use tokio::sync::SemaphorePermit;
 use tokio::time::{sleep, timeout};
@@ -12,7 +13,7 @@ use tokio::time::{sleep, timeout};
 use super::checkpoint::Checkpoint;
 use super::demand::{Demand, Interest, Queue, charged_bytes};
 use super::follow::{FIRST_RESOLVE_TIMEOUT, FOLLOW_RETRY, jittered};
-use super::spellings::{self, Spellings};
+use super::spellings::{self, SPELLINGS_MAX, Spellings};
 use super::{Entry, Namespace, View};
 use crate::limits::Turn;
 use crate::metrics::{FAILED_READS, SERVICE_READS};
@@ -45,7 +46,7 @@ pub(super) struct Follower<'a> {
 
 /// The beginning of the watch of a spelling.
 enum Start {
-    Read(Box<PrefixView>),
+    Read(Box<ServiceView>),
     /// The view has the records of this revision already.
     Resumed(i64),
 }
@@ -152,7 +153,8 @@ impl Follower<'_> {
         };
 
         // A name that does not exist gets a watch only if its use goes on, and only within a limit.
-        let is_absent = found.names.is_empty() && self.namespace.view.borrow().service(name).is_none();
+        let is_unknown = found.names.is_empty() && self.namespace.view.borrow().service(name).is_none();
+        let is_absent = is_unknown && !Box::pin(self.has_expired_instances()).await?;
         let mut permit = None;
         if is_absent {
             if self.interest.is_pinned() && (is_first || !self.namespace.view.borrow().has_read(name)) {
@@ -171,6 +173,7 @@ impl Follower<'_> {
         // New instances most likely have one of these two spellings.
         let mut spellings = found.names.clone();
         spellings.extend([name.clone(), spelling.clone()]);
+        spellings.extend(self.spellings_in_view());
         let mut starts = BTreeMap::new();
         for spelling in &spellings {
             starts.insert(spelling.as_str(), Box::pin(self.start(spelling, may_resume)).await?);
@@ -197,6 +200,26 @@ impl Follower<'_> {
             }
             outcome = self.wait_for_spelling(&spellings, permit) => outcome.map(|()| Next::Read),
         }
+    }
+
+    /// Returns whether a name without keys has expired instances that are still in use.
+    async fn has_expired_instances(&self) -> Result<bool> {
+        if self.namespace.view.borrow().is_of_nodes {
+            return Ok(false);
+        }
+        for spelling in BTreeSet::from([&self.interest.name, &self.interest.spelling]) {
+            if !self.namespace.layout.expired_at(self.client, Some(spelling), i64::MAX).await?.is_empty() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Returns the spellings that are served now. A search misses one whose instances have all expired.
+    fn spellings_in_view(&self) -> Vec<String> {
+        let view = self.namespace.view.borrow();
+        let spellings = view.entries_of(Some(&self.interest.name)).map(|entry| &entry.instance.service);
+        BTreeSet::from_iter(spellings).into_iter().take(SPELLINGS_MAX).cloned().collect()
     }
 
     /// Waits until a name that has no watch has no client either. The clients thus bound the number of such names.
@@ -324,7 +347,7 @@ impl Follower<'_> {
             return Ok(Start::Resumed(revision));
         }
 
-        let keys = Box::pin(self.namespace.layout.view(self.client, Some(spelling))).await?;
+        let keys = Box::pin(self.namespace.open(self.client, Some(spelling))).await?;
         SERVICE_READS.add(1);
         Ok(Start::Read(Box::new(keys)))
     }

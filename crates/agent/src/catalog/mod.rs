@@ -302,6 +302,11 @@ impl View {
         Some(&known_service.entries[at].instance)
     }
 
+    /// Like [`Self::instance`], unless the record has expired.
+    pub(crate) fn registered(&self, service: &str, id: &str) -> Option<&Instance> {
+        self.instance(service, id).filter(|instance| !instance.is_expired)
+    }
+
     pub(crate) fn entries(&self) -> impl Iterator<Item = &Arc<Entry>> {
         self.services.values().flat_map(|service| &service.entries)
     }
@@ -389,6 +394,12 @@ impl View {
         }
 
         for (key, service) in &mut drafts {
+            // The SDK keeps expired instances for each spelling, but here all spellings are one service.
+            if service.entries.iter().any(|entry| !entry.instance.is_expired && entry.instance.takes_calls())
+            {
+                service.entries.retain(|entry| !entry.instance.is_expired);
+            }
+
             match service.entries.first() {
                 Some(first) => {
                     service.name = first.instance.service.clone();

@@ -10,7 +10,7 @@ use folkmoot_client::{Client, Get, Keys, Txn};
 use crate::metrics::NAME_SEARCHES;
 use crate::{Error, Result};
 
-const SPELLINGS_MAX: usize = 8;
+pub(super) const SPELLINGS_MAX: usize = 8;
 /// Half of the operations that a store accepts in a transaction by default.
 const BATCH_RANGES: usize = 64;
 const REQUESTS_MAX: usize = 32;

@@ -473,7 +473,7 @@ impl LocalServices {
                 if view.is_on_demand && key.as_ref().is_some_and(|(service, _)| !view.has_read(service)) {
                     return true;
                 }
-                let shown = key.as_ref().and_then(|(service, id)| view.instance(service, id));
+                let shown = key.as_ref().and_then(|(service, id)| view.registered(service, id));
                 let wanted = this.instance(&id);
 
                 // A full record shows a failed node only by its health. That may be worse than wanted after a drain.

@@ -98,6 +98,6 @@ impl LocalServices {
         }
 
         let view = self.namespace.view.borrow();
-        view.instance(&wanted.service, &wanted.id).is_some_and(|shown| content(shown) == content(&wanted))
+        view.registered(&wanted.service, &wanted.id).is_some_and(|shown| content(shown) == content(&wanted))
     }
 }

@@ -5,13 +5,14 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::time::Duration;
 
 use clap::Args;
-use folkmoot_client::{Client, Error, ErrorKind, Get, GetResponse, Guard, LockMode, Session, SessionBuilder};
+use folkmoot_client::embedding::Acceptance;
+use folkmoot_client::{Client, Error, Get, GetResponse, Guard, LockMode, Session, SessionBuilder};
 
 use crate::child::{ChildArgs, Running};
 use crate::context::Context;
 use crate::conventions::conventions;
 use crate::failure::{Failure, Result};
-use crate::outages::{Retries, is_outage};
+use crate::outages::Retries;
 use crate::output::plain::Show;
 use crate::output::{fields, json, plain};
 use crate::signals::StopRequests;
@@ -136,6 +137,7 @@ impl LockArgs {
     /// has neither short TTLs nor a session for the watchdog.
     async fn acquire(&self, store: &Client, last_session: &mut Option<Session>) -> Result<Guard> {
         let may_retry = conventions().outlasts_outages && !self.no_wait;
+        let acceptance = Acceptance::default();
         let mut retries = Retries::default();
         loop {
             let attempt = match self.session.builder(store).open().await {
@@ -143,7 +145,7 @@ impl LockArgs {
                 Err(error) => Err(error),
             };
             match attempt {
-                Err(error) if may_retry && (is_loss(&error) || is_outage(&error)) => {
+                Err(error) if may_retry && acceptance.outlasts(&error) => {
                     retries.pause("wait for the lock was interrupted", &error).await;
                 }
                 attempt => return Ok(attempt?),
@@ -218,11 +220,6 @@ impl LockArgs {
 
         if self.no_wait { mutex.try_lock().await } else { mutex.lock().await }
     }
-}
-
-/// Returns whether a waiter has lost its session or its key.
-fn is_loss(error: &Error) -> bool {
-    matches!(error.kind(), ErrorKind::SessionLost | ErrorKind::NotHeld)
 }
 
 async fn print_key(context: &Context, session: &Session, guard: &Guard) -> Result<()> {

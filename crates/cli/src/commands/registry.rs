@@ -527,7 +527,7 @@ async fn note_no_services(context: &Context, namespace: &str) -> Result<()> {
 }
 
 async fn list(context: &Context, registry: &Registry, namespace: &str, service: &str) -> Result<()> {
-    let subscription = registry.subscribe(service).await?;
+    let subscription = registry.subscribe_registered(service).await?;
     let instances = subscription.instances();
     let already_reported = 0;
     note_skipped(&subscription, already_reported);

@@ -229,7 +229,7 @@ impl LoginHandle {
         Ok(Renewer { stop, thread: Some(thread) })
     }
 
-    /// Returns a valid ID token, and may block. The library retries after `Unavailable`, and gives up after `AuthFailed`.
+    /// Returns a valid ID token, and may block. Fails with `AuthFailed` if the person must log in again.
     pub fn id_token(&self) -> folkmoot_client::Result<String> {
         let unavailable = |failure: Failure| {
             Error::new(ErrorKind::Unavailable, format!("cannot renew the login: {}", failure.message()))

@@ -248,7 +248,7 @@ mod tests {
             value: None,
             previous: None,
             is_truncated: false,
-            stamp: Stamp { time_ms: Some(1000), user: String::new(), address: String::new(), is_expiry },
+            stamp: Stamp { time_ms: Some(1000), is_expiry, ..Stamp::default() },
         }
     }
 

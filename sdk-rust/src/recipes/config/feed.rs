@@ -139,7 +139,7 @@ impl Feed {
             // Also if the store has rejected the request, the latest configuration is unknown.
             Err(error) => {
                 self.retry_log.failed(&self.namespaces.join(","), "configuration could not be read", &error);
-                self.pause = self.backoff.next();
+                self.pause = self.backoff.next_after(&error);
                 Some(Update::Stale)
             }
         }

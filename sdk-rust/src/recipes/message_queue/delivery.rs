@@ -12,7 +12,7 @@ use crate::clock::now_ms;
 use crate::environment;
 use crate::error::{Error, ErrorKind, Result};
 use crate::kv::{Compare, Delete, Is, Keys, Order, Put, SortBy, Txn};
-use crate::outage::is_outage;
+use crate::outage::{Acceptance, is_outage};
 use crate::recipes::claim::{Claim, ClaimInfo, Kind, shortened};
 use crate::recipes::keys::prefix;
 use crate::recipes::retry::commit_with_retry;
@@ -91,7 +91,7 @@ pub(super) struct Receiver<'a> {
 
 impl Receiver<'_> {
     /// Claims the oldest message that is due and free. If there is none, waits for a change and reads the queue again.
-    pub async fn receive(self) -> Result<Claim> {
+    pub async fn receive(self, acceptance: &Acceptance) -> Result<Claim> {
         let mut skipped = HashSet::new();
         'read: loop {
             let head = self.read_head(&skipped).await?;
@@ -114,6 +114,7 @@ impl Receiver<'_> {
                     Err(error) => return Err(error),
                 }
             }
+            acceptance.record();
             self.wait_for_change(&head).await?;
         }
     }

@@ -27,6 +27,7 @@ use super::fence::{FencedTxn, FencingToken};
 use super::waiter::Waiter;
 use crate::client::Client;
 use crate::error::{Error, ErrorKind, Result};
+use crate::outage::Acceptance;
 use crate::session::Session;
 
 /// Options of [`Client::receive_with`] and [`Client::consume_with`].
@@ -165,20 +166,30 @@ impl Client {
     /// Returns the messages of [`Client::consume`], for language bindings.
     #[doc(hidden)]
     pub fn consumer(&self, name: &str, options: ReceiveOptions) -> Result<Claims> {
-        Claims::new(self, name, Source::Queue(options), Duration::ZERO)
+        Claims::new(self, name, Source::Queue(options, Acceptance::default()), Duration::ZERO)
     }
 
     /// As [`Client::receive_with`], for language bindings.
     #[doc(hidden)]
     pub async fn claim_message(&self, name: &str, options: ReceiveOptions) -> Result<Claim> {
+        self.next_message(name, options, &Acceptance::default()).await
+    }
+
+    /// Waits for a message and claims it. A consumer passes the same `acceptance` each time.
+    pub(super) async fn next_message(
+        &self,
+        name: &str,
+        options: ReceiveOptions,
+        acceptance: &Acceptance,
+    ) -> Result<Claim> {
         let keys = &QueueKeys::of(name)?;
         let policy = RetryPolicy::of(&options)?;
         let attempt = |session: Session| async move {
             catalog::record_queue(self, name).await;
-            session.unless_lost(Receiver { session: &session, keys, policy }.receive()).await
+            session.unless_lost(Receiver { session: &session, keys, policy }.receive(acceptance)).await
         };
 
         let open = self.session_with_ttl(options.ttl);
-        in_private_session(open, name, options.timeout, "no message received", attempt).await
+        in_private_session(open, name, acceptance, options.timeout, "no message received", attempt).await
     }
 }

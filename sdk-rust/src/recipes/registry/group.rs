@@ -349,7 +349,7 @@ fn operator_health(record: &[u8]) -> Option<Health> {
 /// Returns whether a retry would fail too, however long the group waits for the store.
 fn is_permanent(error: &Error) -> bool {
     match error.kind() {
-        ErrorKind::AuthFailed => !error.awaits_rotation(),
+        ErrorKind::AuthFailed => !error.was_accepted(),
         ErrorKind::PermissionDenied | ErrorKind::InvalidArgument | ErrorKind::TooManyOps => true,
         _ => false,
     }

@@ -100,6 +100,11 @@ pub struct Instance {
     /// Start of the current health, in milliseconds since 1970 on the clock of its writer; 0 if it is unknown.
     #[cfg_attr(feature = "uniffi", uniffi(default = 0))]
     pub since_ms: i64,
+    /// For the agent: whether the instance is in use although its lease has expired. Never read from a record.
+    #[doc(hidden)]
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    #[cfg_attr(feature = "uniffi", uniffi(default = false))]
+    pub is_expired: bool,
 }
 
 impl Default for Instance {
@@ -124,6 +129,7 @@ impl Default for Instance {
             checks: Vec::new(),
             reason: String::new(),
             since_ms: 0,
+            is_expired: false,
         }
     }
 }
@@ -191,6 +197,12 @@ impl Instance {
             (true, port) => format!("[{}]:{port}", self.host),
             (false, port) => format!("{}:{port}", self.host),
         }
+    }
+
+    /// Returns whether the instance is healthy and has a weight.
+    #[doc(hidden)]
+    pub fn takes_calls(&self) -> bool {
+        matches!(self.health, Health::Up | Health::Degraded) && self.weight > 0
     }
 
     /// Returns the health with its reason.
@@ -288,6 +300,7 @@ impl Instance {
             checks: or_default(&fields["checks"]),
             reason: report.reason,
             since_ms: since_ms(fields),
+            is_expired: false,
         })
     }
 

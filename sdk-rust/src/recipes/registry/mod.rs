@@ -7,6 +7,7 @@
 //!   [drains](Registration::drain) before shutting down causes no failed calls.
 //! - Subscribers receive all changes in order. After a gap in the watch, they receive the net changes they missed.
 //! - While the store is unavailable, clients keep using the last known instances.
+//! - If all instances of a service lose the store and expire, subscriptions and balancers keep them for five minutes.
 //!
 //! # Limits
 //! A registered instance might be dead: after its machine fails, or behind a proxy, it stays registered until
@@ -19,6 +20,8 @@
 mod address;
 mod balance;
 mod earlier_leases;
+mod endings;
+mod expiry;
 mod filter;
 mod group;
 mod health;
@@ -29,6 +32,7 @@ mod reason;
 mod record_watches;
 mod registration;
 mod registration_task;
+mod service_view;
 mod subscribe;
 mod summary;
 
@@ -46,6 +50,8 @@ pub use reason::REASON_INTERVAL;
 pub use registration::{OnConflict, RegisterBuilder, Registration, RegistrationEvent, RegistrationEvents};
 #[doc(hidden)]
 pub use registration::{RegisterOptions, WeakRegistration};
+#[doc(hidden)]
+pub use service_view::ServiceView;
 pub use subscribe::{Balancer, Pick, ServiceEvent, Subscription};
 #[doc(hidden)]
 pub use summary::{HealthCounts, ServiceSummary};
@@ -58,6 +64,8 @@ use crate::client::Client;
 use crate::clock::now_ms;
 use crate::error::{Error, ErrorKind, Result};
 use crate::kv::{Compare, Get, Is, KeyValue, Put, Txn};
+#[doc(hidden)]
+pub use crate::transport::options::KEEP_EXPIRED_MAX;
 
 /// Most attempts to write a record that other clients change at the same time.
 const WRITE_ATTEMPTS_MAX: usize = 16;
@@ -214,12 +222,20 @@ impl Registry {
         self.subscribe_where(service, |_| true).await
     }
 
+    /// Like [`Self::subscribe`], but never with expired instances.
+    #[doc(hidden)]
+    pub async fn subscribe_registered(&self, service: &str) -> Result<Subscription> {
+        let view = ServiceView::without_expired(&self.client, &self.layout, Some(service)).await?;
+        let registry = self.clone();
+        Ok(Subscription::new(view, self.layout.clone(), move |instance| registry.accepts(instance)))
+    }
+
     /// Follows the instances of all services of the namespace.
     ///
     /// # Cancel safety
     /// Dropping the future has no effect.
     pub async fn subscribe_all(&self) -> Result<Subscription> {
-        let view = self.layout.view(&self.client, None).await?;
+        let view = ServiceView::open(&self.client, &self.layout, None).await?;
         let registry = self.clone();
         Ok(Subscription::new(view, self.layout.clone(), move |instance| registry.accepts(instance)))
     }
@@ -236,7 +252,7 @@ impl Registry {
         service: &str,
         filter: impl Fn(&Instance) -> bool + Send + Sync + 'static,
     ) -> Result<Subscription> {
-        let view = self.layout.view(&self.client, Some(service)).await?;
+        let view = ServiceView::open(&self.client, &self.layout, Some(service)).await?;
         let registry = self.clone();
         let filter = move |instance: &Instance| registry.accepts(instance) && filter(instance);
         Ok(Subscription::new(view, self.layout.clone(), filter))

@@ -168,7 +168,7 @@ impl RegistrationTask {
 
                     retry_log.failed(&self.name(), "registration failed", &error);
                     tokio::select! {
-                        () = backoff.wait() => continue,
+                        () = backoff.wait_after(&error) => continue,
                         request = stop.recv() => return self.stop(request.unwrap_or_default()).await,
                     }
                 }

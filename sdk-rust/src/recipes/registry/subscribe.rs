@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use super::balance::{Outcome, Picker, Policy};
 use super::instance::Instance;
 use super::layout::Layout;
+use super::service_view::ServiceView;
 use crate::backoff::Backoff;
 use crate::clock::BootInstant;
 use crate::error::{Error, ErrorKind, Result};
@@ -19,7 +20,7 @@ use crate::kv::KeyValue;
 use crate::metrics::meters::PickMeter;
 use crate::outage::RetryLog;
 use crate::runtime;
-use crate::view::{PrefixView, ViewEvent};
+use crate::view::ViewEvent;
 
 /// Event of a [`Subscription`].
 #[derive(Clone, Debug, PartialEq)]
@@ -64,7 +65,7 @@ impl std::fmt::Debug for Predicate {
 /// Follows the instances of a service, or of a whole namespace.
 #[derive(Debug)]
 pub struct Subscription {
-    view: PrefixView,
+    view: ServiceView,
     layout: Layout,
     filter: Predicate,
     known: BTreeMap<Bytes, Box<Instance>>,
@@ -74,7 +75,7 @@ pub struct Subscription {
 impl Subscription {
     /// Decodes the records of `view`, and queues them as the first event.
     pub(crate) fn new(
-        view: PrefixView,
+        view: ServiceView,
         layout: Layout,
         filter: impl Fn(&Instance) -> bool + Send + Sync + 'static,
     ) -> Self {
@@ -94,7 +95,7 @@ impl Subscription {
         }
 
         let instances = subscription.instances();
-        let revision = subscription.view.revision();
+        let revision = subscription.view.registered().revision();
         subscription.ready.push_back(ServiceEvent::Snapshot { instances, revision });
         subscription
     }
@@ -111,18 +112,18 @@ impl Subscription {
 
     /// Returns how many records were skipped: invalid ones, and those beyond the limits in `docs/limits.md`.
     pub fn skipped(&self) -> u64 {
-        self.view.skipped()
+        self.view.registered().skipped()
     }
 
     /// Returns whether valid instances may be missing for lack of room.
     #[doc(hidden)]
     pub fn is_partial(&self) -> bool {
-        self.view.is_partial()
+        self.view.registered().is_partial()
     }
 
     /// Returns the revision of the store that this subscription has reached.
     pub fn revision(&self) -> i64 {
-        self.view.revision()
+        self.view.registered().revision()
     }
 
     /// Waits for the next event. The first one is [`ServiceEvent::Snapshot`].
@@ -241,7 +242,7 @@ async fn follow(mut subscription: Subscription, shared: Arc<Shared>) {
                 }
             }
             Err(error) if matches!(error.kind(), ErrorKind::Closed | ErrorKind::Forked) => return,
-            // The cause may be temporary, such as a revoked permission. Without a retry, the balancer would send calls
+            // The cause may be temporary, such as too many records. Without a retry, the balancer would send calls
             // to dead instances for ever.
             Err(error) => {
                 retry_log.failed(&shared.service, "service subscription failed", &error);

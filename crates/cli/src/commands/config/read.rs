@@ -243,6 +243,9 @@ impl TreeView {
 
     async fn watch(&self, context: &Context) -> Result<()> {
         let mut config = self.open().await?;
+        // A permission that is missing from the start ends the command. Later, that is an outage.
+        self.read_secrets().await?;
+
         let printer = context.printer;
         loop {
             match config.next().await? {

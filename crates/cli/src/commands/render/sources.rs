@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use folkmoot_client::recipes::config::{ConfigBuilder, ConfigChange, ConfigEvent, ConfigWatch};
-use folkmoot_client::recipes::registry::{Health, Layout};
+use folkmoot_client::recipes::registry::{Health, Instance, Layout, ServiceView};
 use folkmoot_client::{Client, Get, Keys, PrefixView, ViewEvent};
 use futures_util::future::{join_all, select_all};
 use minijinja::Value;
@@ -67,6 +67,7 @@ struct ConfigFeed {
 enum Feed {
     Config(ConfigFeed),
     Keys(Box<PrefixView>),
+    Services(Box<ServiceView>),
 }
 
 pub struct Sources<'a> {
@@ -109,7 +110,7 @@ impl<'a> Sources<'a> {
         // Keys are read from the store at one revision, and not from their watches. These advance one by one, so their
         // contents could show half a transaction.
         if let Some((layout, service)) = registry_of(source) {
-            return self.registered(&layout, service).await;
+            return self.registered(source, &layout, service).await;
         }
         self.keys(source).await
     }
@@ -136,10 +137,20 @@ impl<'a> Sources<'a> {
     }
 
     /// Returns the usable instances of a service, or the names of all services.
-    async fn registered(&mut self, layout: &Layout, service: Option<&str>) -> Result<Value> {
+    async fn registered(&mut self, source: &Source, layout: &Layout, service: Option<&str>) -> Result<Value> {
         let (revision, mut instances) = layout.get_at(&self.store, service, self.revision).await?;
         // The first read of an update fixes the revision of all its later reads.
         self.revision = revision;
+        if service.is_none() || !instances.iter().any(Instance::takes_calls) {
+            // The watch may not have seen the expiry yet, and the history may be compacted since it has.
+            let mut expired = layout.expired_at(&self.store, service, revision).await?;
+            if let Feed::Services(view) = &self.feeds[source] {
+                expired.extend(view.expired().filter_map(|kv| layout.read(kv)));
+            }
+            let by_name = expired.into_iter().map(|one| ((one.service.clone(), one.id.clone()), one));
+            instances.extend(BTreeMap::from_iter(by_name).into_values());
+        }
+
         if service.is_none() {
             let names: BTreeSet<_> = instances.into_iter().map(|instance| instance.service).collect();
             return Ok(Value::from_iter(names));
@@ -164,9 +175,9 @@ impl<'a> Sources<'a> {
                     "templates cannot read the namespace of a framework, use the agent",
                 ));
             }
-            let view = layout.view(&self.store, service).await?;
-            note_skipped(view.skipped());
-            return Ok(Feed::Keys(Box::new(view)));
+            let view = ServiceView::open(&self.store, &layout, service).await?;
+            note_skipped(view.registered().skipped());
+            return Ok(Feed::Services(Box::new(view)));
         }
 
         if *kind == Kind::Config {
@@ -196,7 +207,7 @@ impl<'a> Sources<'a> {
         // While a release is on trial, only the feeds of keys are polled. A second release in the same update would
         // share its verdict, so a bad one could cause the rejection of another namespace's.
         let has_trial = self.has_trial();
-        let feeds = self.feeds.values_mut().filter(|feed| !has_trial || matches!(feed, Feed::Keys(_)));
+        let feeds = self.feeds.values_mut().filter(|feed| !has_trial || !matches!(feed, Feed::Config(_)));
         let changes: Vec<_> = feeds.map(|feed| Box::pin(feed.changed())).collect();
         if changes.is_empty() {
             return std::future::pending().await;
@@ -207,7 +218,7 @@ impl<'a> Sources<'a> {
     fn configs(&mut self) -> impl Iterator<Item = &mut ConfigFeed> {
         self.feeds.values_mut().filter_map(|feed| match feed {
             Feed::Config(config) => Some(config),
-            Feed::Keys(_) => None,
+            Feed::Keys(_) | Feed::Services(_) => None,
         })
     }
 
@@ -282,6 +293,10 @@ impl Feed {
                         return;
                     }
                     other => other.map(|event| note_event(&event)),
+                },
+                Self::Services(view) => match view.next().await {
+                    Ok(ViewEvent::Change(change)) => return note_skipped(change.skipped),
+                    other => other.map(drop),
                 },
                 Self::Keys(view) => match view.next().await {
                     Ok(ViewEvent::Change(change)) => return note_skipped(change.skipped),

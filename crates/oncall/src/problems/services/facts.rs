@@ -82,6 +82,8 @@ pub(super) struct Step {
     pub after: Option<State>,
     /// The account of a crash, or of a healthy instance that went down.
     pub failure: Option<String>,
+    /// Whether an instance that took calls has expired, and may still work.
+    pub is_cut_off: bool,
 }
 
 #[derive(Debug, Default)]
@@ -185,6 +187,7 @@ impl Service {
             before,
             after,
             failure,
+            is_cut_off: change.stamp.is_silent_expiry() && instance.takes_calls(),
         });
     }
 

@@ -5,6 +5,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use folkmoot_client::recipes::registry::KEEP_EXPIRED_MAX;
+
 use super::facts::{Moment, Service, State, Step, describe, with_reason};
 use crate::ending::Ending;
 use crate::notes::Notes;
@@ -85,7 +87,9 @@ impl Case<'_> {
             return self.down(census);
         }
         match self.loss() {
-            Some((start, cause)) => self.problem_if_due(ProblemKind::ServiceLost, start, cause),
+            Some((start, cause)) => {
+                self.problem_if_due(ProblemKind::ServiceLost, start, cause + self.fallback_note())
+            }
             None => self.below_minimum(census),
         }
     }
@@ -127,7 +131,17 @@ impl Case<'_> {
         }
 
         let cause = format!("No instance is healthy: {}.", self.describe_unhealthy().join(", "));
-        Some(self.problem(kind, start, cause))
+        Some(self.problem(kind, start, cause + self.fallback_note()))
+    }
+
+    /// Returns a further sentence for a service without healthy instances, while callers use its expired ones.
+    fn fallback_note(&self) -> &'static str {
+        match self.service.steps.iter().rfind(|step| step.before == Some(State::Healthy)) {
+            Some(last) if last.is_cut_off && !self.has_lasted(last.at, KEEP_EXPIRED_MAX) => {
+                " Gateways and balancers may still call its expired instances, for up to 5 minutes."
+            }
+            _ => "",
+        }
     }
 
     fn below_minimum(&self, census: Census) -> Option<Problem> {

@@ -52,12 +52,7 @@ impl Story {
             value,
             previous: former.and_then(|former| former.value),
             is_truncated: false,
-            stamp: Stamp {
-                time_ms: Some(self.now_ms()),
-                user: String::new(),
-                address: String::new(),
-                is_expiry,
-            },
+            stamp: Stamp { time_ms: Some(self.now_ms()), is_expiry, ..Stamp::default() },
         };
 
         if change.value.is_some() {
@@ -144,6 +139,17 @@ impl Story {
 }
 
 #[test]
+fn r_18_a_lost_service_says_for_five_minutes_that_its_expired_instances_are_in_use() {
+    let says_so = |story: &Story| story.judge(&story.followed)[0].cause.contains("still call");
+    let mut story = Story::default();
+
+    assert!(says_so(story.set("a", "UP").crash("a").skip(299)));
+    assert_eq!(story.kinds(), [ServiceLost]);
+    assert!(!says_so(story.skip(2)));
+    assert!(!says_so(story.set("a", "UP").set("a", "DOWN").crash("a").skip(60)));
+}
+
+#[test]
 fn rolling_deployments_are_no_problem() {
     for hosts in [&["a"][..], &["a", "b", "c"]] {
         for minimum in [0, hosts.len()] {
@@ -172,8 +178,9 @@ fn only_a_crash_of_the_last_instance_is_a_loss() {
 
     story.set("c", "UP").crash("c").wait(9);
     assert_eq!(story.shown, []);
-    let lost = story.wait(1).problems();
-    assert_eq!(story.kinds(), [ServiceLost]);
+    assert_eq!(story.wait(1).kinds(), [ServiceLost]);
+    // For five minutes, the cause also says that the instance is still in use.
+    let lost = story.skip(300).problems();
     assert_eq!(lost[0].since_ms, Some(START_MS + 40_000));
 
     assert_eq!(story.skip(6 * DAY_SECONDS).problems(), lost);

@@ -1,0 +1,173 @@
+//! Asks the store's history how instances have ended, which a watch doesn't say.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::expiry::{self, Step, TTL_MAX};
+use super::instance::Instance;
+use super::layout::Layout;
+use crate::client::Client;
+use crate::error::Result;
+use crate::history::{ChangeFilter, KeyChange};
+use crate::kv::{Get, Keys};
+
+/// Services whose changes are requested together.
+const BATCH_SERVICES: usize = 64;
+/// Limit of the pages for one batch, and for the search for expiries.
+const PAGES_MAX: usize = 8;
+/// The steps, and the expired instances of a view, may each take this part of the view's limit: a quarter.
+pub(super) const ROOM_DIVISOR: usize = 4;
+
+/// The recent changes of the services in which a lease has run out.
+#[derive(Debug, Default)]
+pub(super) struct Endings {
+    /// Later expiries are unknown.
+    pub revision: i64,
+    steps: BTreeMap<String, Vec<Step>>,
+    /// One moment on the store's clock and on ours.
+    read_at: Option<(i64, Instant)>,
+}
+
+impl Endings {
+    pub fn services(&self) -> impl Iterator<Item = &String> {
+        self.steps.keys()
+    }
+
+    /// Returns the expiries that stay in use for a service that is empty at `revision`, and until when.
+    pub fn kept(&self, service: &str, revision: i64, keep: Duration) -> Option<(Vec<&Step>, Instant)> {
+        let fallback = expiry::fallback(self.steps.get(service)?, revision)?;
+        let (now_ms, now) = self.read_at?;
+        let until = now + keep.checked_sub(fallback.last.age(now_ms))?;
+        Some((fallback.expiries, until))
+    }
+}
+
+/// Reads the endings in one service or namespace.
+#[derive(Debug)]
+pub(super) struct EndingReader {
+    pub client: Client,
+    pub layout: Layout,
+    keys: Keys,
+    /// How long expired instances stay in use. Zero if that is turned off, or the store has no history.
+    pub keep: Duration,
+}
+
+impl EndingReader {
+    pub fn new(client: &Client, layout: &Layout, service: Option<&str>) -> Result<Self> {
+        let keep = client.connections()?.options.keep_expired;
+        Ok(Self { client: client.clone(), layout: layout.clone(), keys: layout.keys(service)?, keep })
+    }
+
+    /// Returns the endings of the wanted services that have an expiry at or after the revision `from`.
+    ///
+    /// Fails only if the records can't be read either. A history that fails on its own must not stop discovery.
+    pub async fn read(&mut self, from: i64, is_wanted: &(dyn Fn(&str) -> bool + Sync)) -> Result<Endings> {
+        if self.keep.is_zero() {
+            return Ok(Endings::default());
+        }
+        match Box::pin(self.try_read(from, is_wanted)).await {
+            Ok(endings) => return Ok(endings),
+            Err(error) if error.is_unsupported_by_store() => {
+                self.keep = Duration::ZERO;
+                return Ok(Endings::default());
+            }
+            Err(_) => {}
+        }
+
+        let probe = Box::pin(self.client.get(Get::new(self.keys.clone()).keys_only().limit(1))).await?;
+        Ok(Box::pin(self.try_read(from, is_wanted)).await.unwrap_or_else(|error| {
+            let namespace = self.layout.namespace();
+            tracing::warn!(%error, namespace, "cannot read the history, so expired instances are removed");
+            Endings { revision: probe.header.revision, ..Endings::default() }
+        }))
+    }
+
+    async fn try_read(&self, from: i64, is_wanted: &(dyn Fn(&str) -> bool + Sync)) -> Result<Endings> {
+        let service_of = |change: &KeyChange| self.layout.names(&change.key).map(|(name, _)| name.to_owned());
+
+        let mut services = BTreeSet::new();
+        let deletions = ChangeFilter { age_max: self.keep, only_deletions: true, value_bytes_max: 0 };
+        let search = self.scan(std::slice::from_ref(&self.keys), from, deletions, |change| {
+            services.extend(service_of(change).filter(|_| change.stamp.is_silent_expiry()));
+            true
+        });
+        let Scan { revision, now_ms, .. } = search.await?;
+        let mut endings =
+            Endings { revision, steps: BTreeMap::new(), read_at: Some((now_ms, Instant::now())) };
+
+        services.retain(|service| is_wanted(service));
+        let ranges: Vec<_> = services.iter().flat_map(|service| self.layout.keys(Some(service))).collect();
+        let all =
+            ChangeFilter { age_max: self.keep + TTL_MAX, only_deletions: false, value_bytes_max: u32::MAX };
+        let mut room_bytes = self.client.view_bytes_max()? / ROOM_DIVISOR;
+        for batch in ranges.chunks(BATCH_SERVICES) {
+            let mut steps = BTreeMap::<_, Vec<_>>::new();
+            let mut bytes = 0;
+            let scan = self.scan(batch, 0, all, |change| {
+                if let Some((service, step)) = service_of(change).zip(Step::of(&self.layout, change)) {
+                    bytes += step.size_bytes();
+                    steps.entry(service).or_default().push(step);
+                }
+                bytes <= room_bytes
+            });
+            // A part of the history could bring back an instance that has deregistered since.
+            if scan.await?.is_complete {
+                room_bytes -= bytes;
+                endings.steps.extend(steps);
+            }
+        }
+        Ok(endings)
+    }
+
+    /// Passes changes to `visit` for as long as it returns true.
+    async fn scan(
+        &self,
+        ranges: &[Keys],
+        from: i64,
+        filter: ChangeFilter,
+        mut visit: impl FnMut(&KeyChange) -> bool,
+    ) -> Result<Scan> {
+        let mut cursor = from.into();
+        let mut scan = Scan::default();
+        for _ in 0..PAGES_MAX {
+            let page = self.client.filtered_changes(ranges, cursor, filter).await?;
+            let has_room = page.changes.iter().all(&mut visit);
+            scan = Scan { revision: page.revision, now_ms: page.now_ms, is_complete: has_room && !page.more };
+            if !has_room || !page.more {
+                break;
+            }
+            cursor = page.next;
+        }
+
+        if !scan.is_complete {
+            let namespace = self.layout.namespace();
+            tracing::warn!(namespace, "too many recent changes, so some expired instances are removed");
+        }
+        Ok(scan)
+    }
+}
+
+#[derive(Default)]
+struct Scan {
+    revision: i64,
+    now_ms: i64,
+    is_complete: bool,
+}
+
+impl Layout {
+    /// Returns the expired instances of one service, or of all, that are in use at a revision if no registered instance
+    /// of their service takes calls.
+    pub async fn expired_at(
+        &self,
+        client: &Client,
+        service: Option<&str>,
+        revision: i64,
+    ) -> Result<Vec<Instance>> {
+        let mut reader = EndingReader::new(client, self, service)?;
+        let endings = reader.read(0, &|_| true).await?;
+        let kept = endings.services().filter_map(|service| endings.kept(service, revision, reader.keep));
+        Ok(kept.flat_map(|(expiries, _)| expiries).filter_map(|step| self.read(&step.record)).collect())
+    }
+}

@@ -1,0 +1,333 @@
+//! The instances that callers use: the registered ones, and the expired ones of a service that has no others.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::time::{Instant, sleep_until, timeout_at};
+
+use super::endings::{EndingReader, Endings, ROOM_DIVISOR};
+use super::expiry::Step;
+use super::instance::Instance;
+use super::layout::Layout;
+use crate::backoff::Backoff;
+use crate::client::Client;
+use crate::error::{ErrorKind, Result};
+use crate::kv::KeyValue;
+use crate::outage::RetryLog;
+use crate::runtime;
+use crate::table::Change;
+use crate::view::{PrefixView, ViewEvent};
+
+/// An expired instance that is still in use.
+#[derive(Debug)]
+struct Kept {
+    service: String,
+    expiry: Step,
+    until: Instant,
+}
+
+/// Follows one service, or all. Its changes show an expired instance as put for as long as it stays in use.
+#[derive(Debug)]
+#[doc(hidden)]
+pub struct ServiceView {
+    registered: PrefixView,
+    kept: BTreeMap<Bytes, Kept>,
+    service: Option<String>,
+    reader: EndingReader,
+    /// The last answer, until the view has caught up with it. A backlog of deletions thus costs one request.
+    endings: Endings,
+    /// A change of `registered` that waits for the history.
+    undecided: Option<Change>,
+    /// Set while the store doesn't answer for that change.
+    retry_at: Option<Instant>,
+    backoff: Backoff,
+    retry_log: RetryLog,
+    is_watch_stale: bool,
+    has_reported_stale: bool,
+}
+
+fn takes_calls(layout: &Layout, kv: &KeyValue) -> bool {
+    layout.read(kv).is_some_and(|instance| instance.takes_calls())
+}
+
+/// Returns whether no registered instance of a service takes calls.
+fn is_empty(layout: &Layout, registered: &PrefixView, service: &str) -> bool {
+    !registered.below(format!("{}{service}/", layout.prefix())).any(|kv| takes_calls(layout, kv))
+}
+
+impl ServiceView {
+    /// Reads the instances, and starts to watch them.
+    pub async fn open(client: &Client, layout: &Layout, service: Option<&str>) -> Result<Self> {
+        let mut view = Self::without_expired(client, layout, service).await?;
+        view.reader = EndingReader::new(client, layout, service)?;
+        view.undecided = Some(Change { resync: true, ..Change::default() });
+        view.decide().await?;
+        Ok(view)
+    }
+
+    /// Like [`Self::open`], for only the registered instances.
+    pub async fn without_expired(client: &Client, layout: &Layout, service: Option<&str>) -> Result<Self> {
+        let mut reader = EndingReader::new(client, layout, service)?;
+        reader.keep = Duration::ZERO;
+        Ok(Self {
+            registered: Box::pin(layout.view(client, service)).await?,
+            kept: BTreeMap::new(),
+            service: service.map(str::to_owned),
+            reader,
+            endings: Endings::default(),
+            undecided: None,
+            retry_at: None,
+            backoff: Backoff::default(),
+            retry_log: RetryLog::default(),
+            is_watch_stale: false,
+            has_reported_stale: false,
+        })
+    }
+
+    /// Returns the records that are in the store.
+    pub fn registered(&self) -> &PrefixView {
+        &self.registered
+    }
+
+    /// Returns the last records of the expired instances.
+    pub fn expired(&self) -> impl Iterator<Item = &KeyValue> {
+        self.kept.values().map(|kept| &kept.expiry.record)
+    }
+
+    /// Returns all records.
+    pub fn values(&self) -> impl Iterator<Item = &KeyValue> {
+        self.registered.values().chain(self.expired())
+    }
+
+    /// Returns the instance with this key, and marks it if it has expired.
+    pub fn instance(&self, key: &[u8]) -> Option<Instance> {
+        if let Some(kv) = self.registered.get(key) {
+            return self.reader.layout.read(kv);
+        }
+        let mut instance = self.reader.layout.read(&self.kept.get(key)?.expiry.record)?;
+        instance.is_expired = true;
+        Some(instance)
+    }
+
+    /// Returns whether a dropped call of [`Self::next`] has left a service empty that may not stay so.
+    pub fn is_undecided(&self) -> bool {
+        self.undecided.is_some()
+    }
+
+    /// Waits for the next event.
+    ///
+    /// # Cancel safety
+    /// The future may be dropped and the method called again; nothing is lost.
+    pub async fn next(&mut self) -> Result<ViewEvent> {
+        loop {
+            let is_stale = self.is_watch_stale || self.retry_at.is_some();
+            if is_stale != self.has_reported_stale {
+                self.has_reported_stale = is_stale;
+                return Ok(if is_stale { ViewEvent::Stale } else { ViewEvent::Fresh });
+            }
+
+            if self.is_undecided() {
+                match self.try_to_decide().await? {
+                    Some(change) => return Ok(ViewEvent::Change(change)),
+                    None => continue,
+                }
+            }
+
+            match self.next_before_time_limit().await? {
+                None => return Ok(ViewEvent::Change(self.drop_overdue())),
+                Some(ViewEvent::Change(change)) => self.undecided = Some(change),
+                Some(ViewEvent::Stale) => self.is_watch_stale = true,
+                Some(ViewEvent::Fresh) => self.is_watch_stale = false,
+                Some(ViewEvent::Reset) => {
+                    self.endings = Endings::default();
+                    return Ok(ViewEvent::Reset);
+                }
+            }
+        }
+    }
+
+    /// Waits for an event of the records. Returns `None` once the time of an expired instance is up.
+    async fn next_before_time_limit(&mut self) -> Result<Option<ViewEvent>> {
+        let Some(limit) = self.kept.values().map(|kept| kept.until).min() else {
+            return self.registered.next().await.map(Some);
+        };
+        if limit <= Instant::now() {
+            return Ok(None);
+        }
+        let handle = self.reader.client.connections()?.handle.clone();
+        let event = runtime::within(&handle, async { timeout_at(limit, self.registered.next()).await }).await;
+        event.ok().transpose()
+    }
+
+    /// Returns `None` if the store hasn't answered. The last instances then stay in use, as in any outage.
+    async fn try_to_decide(&mut self) -> Result<Option<Change>> {
+        if let Some(retry_at) = self.retry_at {
+            let handle = self.reader.client.connections()?.handle.clone();
+            runtime::within(&handle, async { sleep_until(retry_at).await }).await;
+        }
+
+        match self.decide().await {
+            Ok(change) => {
+                self.retry_at = None;
+                self.backoff.reset();
+                self.retry_log.succeeded();
+                Ok(Some(change))
+            }
+            Err(error) if matches!(error.kind(), ErrorKind::Closed | ErrorKind::Forked) => Err(error),
+            Err(error) => {
+                self.retry_at = Some(Instant::now() + self.backoff.next_after(&error));
+                self.retry_log.failed(self.reader.layout.namespace(), "service subscription failed", &error);
+                Ok(None)
+            }
+        }
+    }
+
+    /// Completes the undecided change with the expired instances that come into use or go out of it.
+    async fn decide(&mut self) -> Result<Change> {
+        let emptied = self.find_emptied().await?;
+        let bytes_max = self.reader.client.view_bytes_max()? / ROOM_DIVISOR;
+
+        // Do not await below this point, so that cancellation cannot lose the change.
+        let mut change = self.undecided.take().unwrap_or_default();
+        let mut dropped = drop_replaced(&mut self.kept, &self.reader.layout, &change.put);
+        dropped.retain(|kv| self.registered.get(&kv.key).is_none());
+        change.gone.extend(dropped);
+
+        let added = self.select_expired(&emptied, bytes_max);
+        change.put.extend(added.values().map(|kept| kept.expiry.record.clone()));
+        change.gone.retain(|kv| !added.contains_key(&kv.key));
+        self.kept.extend(added);
+
+        // The answer for a snapshot lacks the services that are not empty yet.
+        if change.resync || self.endings.revision <= self.registered.revision() {
+            self.endings = Endings::default();
+        }
+        Ok(change)
+    }
+
+    /// Returns the services that the undecided change may have left empty, and reads their endings.
+    async fn find_emptied(&mut self) -> Result<BTreeSet<String>> {
+        let Self { registered, reader, undecided, .. } = self;
+        let Some(change) = undecided.as_ref().filter(|_| !reader.keep.is_zero()) else {
+            return Ok(BTreeSet::new());
+        };
+        let layout = reader.layout.clone();
+        let is_empty = |service: &str| is_empty(&layout, registered, service);
+
+        if change.resync {
+            if !self.service.as_deref().is_none_or(is_empty) {
+                return Ok(BTreeSet::new());
+            }
+            self.endings = reader.read(0, &is_empty).await?;
+            return Ok(self.endings.services().cloned().collect());
+        }
+
+        let mut emptied = BTreeSet::new();
+        for kv in change.gone.iter().filter(|kv| kv.lease != 0 && takes_calls(&layout, kv)) {
+            emptied.extend(layout.names(&kv.key).map(|(service, _)| service.to_owned()));
+        }
+        emptied.retain(|service| is_empty(service));
+        if !emptied.is_empty() && self.endings.revision < change.revision {
+            self.endings = reader.read(change.revision, &|_| true).await?;
+        }
+        Ok(emptied)
+    }
+
+    /// Returns the instances of empty services that come into use, and logs them.
+    fn select_expired(&self, services: &BTreeSet<String>, bytes_max: usize) -> BTreeMap<Bytes, Kept> {
+        let mut added = BTreeMap::new();
+        if services.is_empty() {
+            return added;
+        }
+
+        let revision = self.registered.revision();
+        let mut bytes: usize = self.kept.values().map(|kept| kept.expiry.size_bytes()).sum();
+        for service in services {
+            let Some((mut expiries, until)) = self.endings.kept(service, revision, self.reader.keep) else {
+                continue;
+            };
+            expiries.retain(|expiry| !self.kept.contains_key(&expiry.record.key));
+            let service_bytes: usize = expiries.iter().map(|expiry| expiry.size_bytes()).sum();
+            if bytes + service_bytes > bytes_max {
+                tracing::warn!(?service, "expired instances removed for lack of room");
+                continue;
+            }
+
+            bytes += service_bytes;
+            for expiry in expiries {
+                let kept = Kept { service: service.clone(), expiry: expiry.clone(), until };
+                added.insert(expiry.record.key.clone(), kept);
+            }
+        }
+
+        // The history of a service doesn't show that another service has taken an address.
+        if let Some(oldest) = added.values().map(|kept| kept.expiry.record.mod_revision).min() {
+            let newer = self.registered.values().filter(|kv| kv.create_revision > oldest);
+            drop_replaced(&mut added, &self.reader.layout, newer);
+        }
+        for service in BTreeSet::from_iter(added.values().map(|kept| &kept.service)) {
+            tracing::warn!(
+                ?service,
+                "all instances have expired and stay in use, check that they reach the store"
+            );
+        }
+        added
+    }
+
+    fn drop_overdue(&mut self) -> Change {
+        let now = Instant::now();
+        let mut change = Change { revision: self.registered.revision(), ..Change::default() };
+        let mut services = BTreeSet::new();
+        self.kept.retain(|_, kept| {
+            let is_overdue = kept.until <= now;
+            if is_overdue {
+                change.gone.push(kept.expiry.record.clone());
+                services.insert(kept.service.clone());
+            }
+            !is_overdue
+        });
+
+        for service in services {
+            tracing::warn!(?service, "expired instances removed, because none has registered again in time");
+        }
+        change
+    }
+}
+
+/// Removes and returns the expired instances that these records replace: by key, by address, or by taking the calls of
+/// their service.
+fn drop_replaced<'a>(
+    kept: &mut BTreeMap<Bytes, Kept>,
+    layout: &Layout,
+    records: impl IntoIterator<Item = &'a KeyValue>,
+) -> Vec<KeyValue> {
+    let mut dropped = Vec::new();
+    if kept.is_empty() {
+        return dropped;
+    }
+
+    let mut serving = BTreeSet::new();
+    let mut created_by_address = BTreeMap::new();
+    for kv in records {
+        dropped.extend(kept.remove(&kv.key).map(|kept| kept.expiry.record));
+        let Some(instance) = layout.read(kv) else { continue };
+        let created = created_by_address.entry(instance.addr()).or_insert(0);
+        *created = kv.create_revision.max(*created);
+        if instance.takes_calls() {
+            serving.insert(instance.service);
+        }
+    }
+
+    kept.retain(|_, Kept { service, expiry, .. }| {
+        let is_address_taken = created_by_address
+            .get(&expiry.address)
+            .is_some_and(|created| *created > expiry.record.mod_revision);
+        let is_replaced = is_address_taken || serving.contains(service);
+        if is_replaced {
+            dropped.push(expiry.record.clone());
+        }
+        !is_replaced
+    });
+    dropped
+}
