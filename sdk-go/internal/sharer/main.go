@@ -1,6 +1,6 @@
 // Command sharer takes part in elections, jobs and groups, for testing/e2e/recipes/test_sharing.py.
 //
-//	sharer [-sets N] [-pause TIME] [-mode MODE] ENDPOINTS NAME
+//	sharer [-sets N] [-pause TIME] [-mode MODE] [-locks] ENDPOINTS NAME
 package main
 
 import (
@@ -31,6 +31,7 @@ var (
 	sets  = flag.Int("sets", 1, "number of elections, jobs and groups")
 	pause = flag.Duration("pause", 100*time.Millisecond, "time between two steps of the work")
 	mode  = flag.String("mode", "sound", "sound; a deliberate bug: deaf, unfenced; or a control: etcd-once, etcd-loop")
+	locks = flag.Bool("locks", false, "also take turns at a lock")
 )
 
 // sharer holds both clients. Only the bug "unfenced" and the controls use etcd's.
@@ -59,6 +60,9 @@ func main() {
 
 	s := sharer{name: flag.Arg(1), client: client, etcd: etcd}
 	recipes := []func(context.Context, int) error{s.lead, s.runJob, s.ownPartitions}
+	if *locks {
+		recipes = append(recipes, s.takeLocks)
+	}
 	if strings.HasPrefix(*mode, "etcd-") {
 		recipes = []func(context.Context, int) error{s.control}
 	}
@@ -95,6 +99,18 @@ func (s sharer) ownPartitions(ctx context.Context, set int) error {
 	return s.client.Shards(ctx, "test/"+subject, partitions, func(ctx context.Context, partition *folkmoot.Partition) error {
 		return s.work(ctx, partition.Fence, fmt.Sprintf("%s/partitions/%d", subject, partition.Index), math.MaxInt)
 	}, folkmoot.WithTTL(ttlSeconds*time.Second))
+}
+
+func (s sharer) takeLocks(ctx context.Context, set int) error {
+	subject := fmt.Sprintf("%d/lock", set)
+	for ctx.Err() == nil {
+		// Each call makes a first attempt, which a missing role fails.
+		_ = s.client.WithLock(ctx, "test/"+subject, func(ctx context.Context, guard *folkmoot.Guard) error {
+			return s.work(ctx, guard.Fence, subject, stepsPerRun)
+		}, folkmoot.WithTTL(ttlSeconds*time.Second))
+		time.Sleep(*pause)
+	}
+	return nil
 }
 
 // work reports each step, and writes under the fence. With a bug, it takes one more step after a loss.
