@@ -22,7 +22,7 @@ export interface JobOptions extends ClaimOptions {
   timeZone?: string | undefined
   /** `latest` by default. */
   missed?: MissedTicks | undefined
-  /** Runs a tick again if its runner died. */
+  /** Runs a tick again if its runner died, or if it failed in an outage. */
   repeat?: boolean | undefined
   /** Milliseconds after which `lostSignal` of a run is aborted, and the run is recorded as failed. */
   timeLimitMs?: number | undefined

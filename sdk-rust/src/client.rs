@@ -10,6 +10,7 @@ use folkmoot_proto::etcdserverpb as pb;
 use folkmoot_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use parking_lot::Mutex;
 
+use crate::clock::ClockCheck;
 use crate::environment;
 use crate::error::{Error, ErrorKind, Result};
 use crate::lease_keeper::Keeper;
@@ -36,6 +37,7 @@ pub(crate) struct ProcessState {
     pub hub: Arc<Hub>,
     /// Records in the catalog of recipes that this client need not write again.
     pub catalogued: Mutex<BTreeSet<Bytes>>,
+    pub clock_check: Mutex<Option<ClockCheck>>,
 }
 
 impl ProcessState {
@@ -47,6 +49,7 @@ impl ProcessState {
             hub: Hub::new(connections.clone()),
             connections,
             catalogued: Mutex::default(),
+            clock_check: Mutex::default(),
         }))
     }
 }

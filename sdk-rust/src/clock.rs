@@ -6,14 +6,58 @@
 use std::ops::{Add, Sub};
 use std::time::Duration;
 
+/// Clocks that differ by at most this much agree.
+pub(crate) const SKEW_MAX_MS: i64 = 10_000;
+/// A larger step of the wall clock needs a new [`ClockCheck`].
+const STEP_MAX_MS: u64 = 1000;
+const CHECK_INTERVAL: Duration = Duration::from_secs(60);
+
 /// Returns the time of the wall clock, in milliseconds since 1970. Only schedules and records use it.
 pub(crate) fn now_ms() -> i64 {
     #[cfg(test)]
-    if let Some(elapsed) = crate::virtual_store::elapsed() {
-        const START_MS: i64 = 1_800_000_000_000;
-        return START_MS + elapsed.as_millis() as i64;
+    if let Some(now_ms) = crate::virtual_store::client_now_ms() {
+        return now_ms;
     }
     jiff::Timestamp::now().as_millisecond()
+}
+
+/// The result of comparing the wall clock with the store's.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ClockCheck {
+    started: BootInstant,
+    /// The wall clock at `started`.
+    started_ms: i64,
+    /// What to add to the wall clock; 0 unless it is wrong.
+    pub offset_ms: i64,
+}
+
+impl ClockCheck {
+    pub fn start() -> Self {
+        Self { started: BootInstant::now(), started_ms: now_ms(), offset_ms: 0 }
+    }
+
+    pub fn corrected_by(self, offset_ms: i64) -> Self {
+        Self { offset_ms, ..self }
+    }
+
+    /// Returns what the wall clock would show if nobody had set it since the check.
+    pub fn steady_ms(self) -> i64 {
+        self.started_ms + BootInstant::now().since(self.started).as_millis() as i64
+    }
+
+    /// Reads the wall clock. Returns `None` if it was set since the check.
+    fn wall_ms(self) -> Option<i64> {
+        Some(now_ms()).filter(|wall_ms| wall_ms.abs_diff(self.steady_ms()) <= STEP_MAX_MS)
+    }
+
+    pub fn is_current(self) -> bool {
+        BootInstant::now().since(self.started) < CHECK_INTERVAL && self.wall_ms().is_some()
+    }
+
+    /// Returns the corrected time. A step of the wall clock counts only after the next check.
+    pub fn now_ms(self) -> i64 {
+        self.wall_ms().unwrap_or_else(|| self.steady_ms()).saturating_add(self.offset_ms)
+    }
 }
 
 /// A point in time on the boot-time clock.

@@ -136,6 +136,11 @@ impl LeaseDeadline {
 
     /// Records the response to a keepalive sent at `sent`. `seconds` is the new TTL, or 0 if the lease does not exist.
     pub fn acknowledged(&self, sent: BootInstant, seconds: i64, now: BootInstant) {
+        // This may be the only trace of a stall that has failed the requests of a child process.
+        if now.since(sent) >= outage::SLOW_REQUEST {
+            outage::record();
+        }
+
         self.answered.notify_one();
         *self.refusal.lock() = None;
         if seconds <= 0 {

@@ -16,7 +16,9 @@ use crate::clock::BootInstant;
 use crate::error::{Error, ErrorKind, Result};
 
 /// Time after which a request is evidence of an outage, even if it succeeds or is cancelled.
-const SLOW_REQUEST: Duration = Duration::from_millis(500);
+pub(crate) const SLOW_REQUEST: Duration = Duration::from_millis(500);
+/// Time for which an outage explains a failure. The work may clean up or try again before it gives up.
+const EXPLAINS_FOR: Duration = Duration::from_secs(60);
 
 /// Returns whether a call failed because the store is unavailable, full or replaced, or no longer accepts the
 /// client's credentials, so that it may succeed later.
@@ -86,8 +88,9 @@ pub(crate) fn record_if_refusal(error: &Error) {
     }
 }
 
-/// Returns whether the store has failed this process at or after `time`.
-pub(crate) fn has_occurred_since(time: BootInstant) -> bool {
+/// Returns whether an outage can explain the failure of work that began at `started` and has just ended (E-8, J-4).
+pub(crate) fn explains_failure(started: BootInstant) -> bool {
+    let time = started.max(BootInstant::now() - EXPLAINS_FOR);
     let last = with_last(|last| last.load(Ordering::Acquire));
     last != 0 && last >= time.as_nanos()
 }

@@ -41,10 +41,10 @@ const TTL_MIN: Duration = Duration::from_secs(5);
 const TTL_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 /// Longest wait for the revocation of a lease.
 const CLOSE_MAX: Duration = Duration::from_secs(5);
-/// Longest wait of a new session for the keepalive that binds it.
-const BIND_MAX: Duration = Duration::from_secs(2);
-/// The wait for that keepalive also takes at most this part of the TTL.
-const BIND_DIVISOR: u32 = 10;
+/// Longest wait of a new session for the keepalive that binds it, and for the revocation of earlier leases.
+const SETUP_MAX: Duration = Duration::from_secs(2);
+/// Each of these waits also takes at most this part of the TTL.
+const SETUP_DIVISOR: u32 = 10;
 
 /// Options of a [`Session`] as one record, for language bindings.
 #[doc(hidden)]
@@ -195,10 +195,17 @@ impl SessionBuilder {
         let kept = state.keeper.keep(&deadline);
         let inner = Inner::new(client, connections, KeptLease { deadline, kept, origin }, is_private);
 
+        // The store is back, so remove this client's dead keys before the new session meets them. They would fail a
+        // `try_lock`, and count as participants of a barrier.
+        let limit = SETUP_MAX.min(lease.ttl / SETUP_DIVISOR);
+        if !state.keeper.abandoned.is_empty() {
+            let revoked = async { tokio::time::timeout(limit, state.keeper.abandoned.flush()).await };
+            let _ = crate::runtime::within(&inner.connections.handle, Box::pin(revoked)).await;
+        }
+
         if inner.deadline.is_bound {
             // A keepalive binds the lease to its connection, which should happen before the lease has keys. So wait
             // for the first response. After a timeout, a later keepalive binds it.
-            let limit = BIND_MAX.min(lease.ttl / BIND_DIVISOR);
             let bound = async { tokio::time::timeout(limit, inner.deadline.answered.notified()).await };
             let _ = crate::runtime::within(&inner.connections.handle, bound).await;
         }
@@ -253,6 +260,18 @@ impl Inner {
             probes: Mutex::new(probes),
         }
     }
+
+    /// Revokes the lease. If that fails or takes longer than [`CLOSE_MAX`], it continues in the background.
+    fn revoke(&self) -> impl Future<Output = Result<()>> + use<> {
+        let state = self.client.process_state();
+        let deadline = self.deadline.clone();
+        async move {
+            let state = state?;
+            let timeout = deadline.ttl.min(CLOSE_MAX);
+            let outcome = revoke(&state.connections, deadline.lease, Some(timeout)).await;
+            outcome.map(drop).inspect_err(|_| state.keeper.abandoned.add(&deadline))
+        }
+    }
 }
 
 impl Drop for Inner {
@@ -269,11 +288,10 @@ impl Drop for Inner {
         }
         self.deadline.close();
 
-        let connections = self.connections.clone();
         let lease = self.deadline.lease;
-        let ttl = self.deadline.ttl;
+        let revocation = self.revoke();
         self.connections.spawn_cleanup(async move {
-            let outcome = revoke(&connections, lease, Some(ttl.min(CLOSE_MAX))).await;
+            let outcome = revocation.await;
             tracing::debug!(lease, ?outcome, "a dropped session was revoked");
         });
     }
@@ -358,8 +376,8 @@ impl Session {
 
     /// Ends the session and revokes its lease, which releases all its locks and leaderships.
     ///
-    /// Waits for the store for up to 5 s. If the store does not answer, the call fails and the lease expires by
-    /// itself.
+    /// Waits for the store for up to 5 s. If the store does not answer, the call fails, and the client keeps trying in
+    /// the background.
     ///
     /// # Cancel safety
     /// If the future is dropped, the session is over in this process, but the lease may remain until it expires.
@@ -375,9 +393,14 @@ impl Session {
         self.inner.deadline.close();
         // Dropping the guard stops the keepalives.
         drop(kept);
+        self.inner.revoke().await
+    }
 
-        let timeout = self.inner.deadline.ttl.min(CLOSE_MAX);
-        revoke(&self.inner.connections, self.inner.deadline.lease, Some(timeout)).await.map(drop)
+    /// Revokes the lease of a session that is over, in the background.
+    pub(crate) fn abandon_lease(&self) {
+        if let Ok(state) = self.inner.client.process_state() {
+            state.keeper.abandoned.add(&self.inner.deadline);
+        }
     }
 
     /// Runs `work`, but drops it and fails when the session is over.

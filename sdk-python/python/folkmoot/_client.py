@@ -385,7 +385,7 @@ class Client(ClientBase):
         :param schedule: an interval such as ``30s`` or ``1h30m``, or a cron expression of 5 or 6 fields.
         :param time_zone: time zone of a cron expression, such as ``Europe/Berlin``; UTC by default.
         :param missed: policy for ticks that could not run in time.
-        :param repeat: run a tick again if its runner died.
+        :param repeat: run a tick again if its runner died, or if it failed during an outage of the store.
         :param ttl: seconds that a claim survives without contact with the store, 15 by default.
         :param time_limit: seconds after which a run is stopped as after a loss, and recorded as failed.
         :param grace: seconds for which a running tick may continue when this call is cancelled or

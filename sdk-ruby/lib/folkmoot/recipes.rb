@@ -14,7 +14,7 @@ module Folkmoot
     # @param schedule an interval such as "1h30m", or a cron expression with 5 or 6 fields
     # @param time_zone zone of a cron expression, such as "Europe/Oslo"; UTC by default
     # @param missed selects the missed ticks that still run: +:latest+, +:all+, or +:skip+ for none
-    # @param repeat runs a tick again if its runner died
+    # @param repeat runs a tick again if its runner died, or if it failed during an outage of the store
     # @param time_limit seconds after which a run is ended, and recorded as failed
     # @param grace seconds for which a running tick may continue when the calling thread is interrupted
     def every(name, schedule, time_zone: nil, missed: :latest, repeat: false, ttl: nil, time_limit: nil, grace: nil,

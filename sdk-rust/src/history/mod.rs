@@ -1,6 +1,7 @@
 //! Time and author of changes. Only Folkmoot stores them: on etcd, these calls fail with `FailedPrecondition`.
 
 mod changes;
+mod clock_check;
 
 use bytes::Bytes;
 use folkmoot_proto::folkmootpb as pb;

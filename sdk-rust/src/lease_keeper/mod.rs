@@ -6,6 +6,7 @@
 //!
 //! Bound leases have their own streams, each on a connection of its own (decision 44).
 
+pub(crate) mod abandoned;
 pub(crate) mod calls;
 pub(crate) mod spares;
 
@@ -23,11 +24,12 @@ use tokio::task::AbortHandle;
 use tokio::time::Instant;
 use tonic::Status;
 
-use self::calls::{keep_alive_once, outgoing, revoke};
+use self::abandoned::AbandonedLeases;
+use self::calls::{keep_alive_once, outgoing};
 use crate::backoff::Backoff;
 use crate::clock::BootInstant;
 use crate::error::Error;
-use crate::lease_deadline::{LeaseDeadline, LostReason, SessionState};
+use crate::lease_deadline::{LeaseDeadline, LostReason};
 use crate::transport::status::{self, Fault};
 use crate::transport::{Connections, Consistency, Freshness, UsedToken};
 
@@ -82,11 +84,20 @@ pub(crate) struct Keeper {
     connections: Arc<Connections>,
     streams: Mutex<Vec<StreamHandle>>,
     ids: AtomicU64,
+    pub abandoned: Arc<AbandonedLeases>,
 }
 
 impl Keeper {
     pub fn new(connections: Arc<Connections>) -> Arc<Self> {
-        Arc::new(Self { connections, streams: Mutex::default(), ids: AtomicU64::new(0) })
+        let abandoned = AbandonedLeases::new(connections.clone());
+        Arc::new(Self { connections, streams: Mutex::default(), ids: AtomicU64::new(0), abandoned })
+    }
+
+    /// Revokes the lease of a lost session, so that nobody has to wait for it to expire.
+    fn abandon_if_lost(&self, deadline: &LeaseDeadline) {
+        if deadline.revoke_on_loss && deadline.is_lost() {
+            self.abandoned.add(deadline);
+        }
     }
 
     /// Starts renewing the lease on a stream that has room for it.
@@ -329,7 +340,10 @@ impl Stream {
                 self.entries.insert(entry.deadline.lease, entry);
             }
             Command::Remove(lease) => {
-                self.entries.remove(&lease);
+                // The holder may have noticed a loss, and dropped its session, before this stream did.
+                if let Some(entry) = self.entries.remove(&lease) {
+                    self.keeper.abandon_if_lost(&entry.deadline);
+                }
             }
         }
     }
@@ -365,9 +379,7 @@ impl Stream {
             if !deadline.is_over() {
                 return true;
             }
-            if deadline.revoke_on_loss && matches!(deadline.state(), SessionState::Lost(_)) {
-                give_up(&self.connections, deadline);
-            }
+            self.keeper.abandon_if_lost(deadline);
             false
         });
     }
@@ -650,23 +662,6 @@ async fn renew_at(
         Ok(_) | Err(_) => {}
     }
     false
-}
-
-/// Revokes a lease that this client considers lost, so that other clients need not wait for it to expire.
-pub(crate) fn give_up(connections: &Arc<Connections>, deadline: &Arc<LeaseDeadline>) {
-    // The store has reported that the lease does not exist, so there is nothing to revoke.
-    if deadline.state() == SessionState::Lost(LostReason::LeaseGone) {
-        return;
-    }
-
-    let connections = connections.clone();
-    let lease = deadline.lease;
-    let ttl = deadline.ttl;
-    let handle = connections.handle.clone();
-    handle.spawn(async move {
-        let outcome = revoke(&connections, lease, Some(ttl)).await;
-        tracing::debug!(lease, ?outcome, "revoked the lease of a lost session");
-    });
 }
 
 #[cfg(test)]

@@ -171,9 +171,8 @@ impl Cleanup {
         let task = handle.spawn(async move {
             // Revoke the lease directly, because `Session::close` would not wait if another task is closing it.
             let client = session.client().clone();
-            let lease = session.lease();
-            session.detach();
-            client.lease_revoke(lease).await?;
+            session.clone().detach();
+            client.lease_revoke(session.lease()).await.inspect_err(|_| session.abandon_lease())?;
 
             let is_empty = Compare::absent(Keys::prefix(format!("{name}/waiters/")));
             client.commit_idempotent(delete_marker(&format!("{name}/ready")).when(is_empty)).await.map(drop)

@@ -24,8 +24,6 @@ use crate::trace;
 
 /// Length of a leadership after which the backoff between campaigns starts anew.
 const STABLE_AFTER: Duration = Duration::from_secs(30);
-/// Time for which an outage explains a failure. The work may clean up or try again before it gives up.
-const OUTAGE_EXPLAINS_FOR: Duration = Duration::from_secs(60);
 const NOT_WON: &str = "election not won";
 
 impl Client {
@@ -198,7 +196,7 @@ impl LeaderRun {
 
     /// Returns whether this process has met an outage that can explain a failure of the run.
     pub fn has_met_outage(&self) -> bool {
-        outage::has_occurred_since(self.started.max(BootInstant::now() - OUTAGE_EXPLAINS_FOR))
+        outage::explains_failure(self.started)
     }
 
     /// Decides whether a run that has failed starts again, and logs that. `was_lost` says whether it lost the

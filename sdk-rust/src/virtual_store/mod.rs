@@ -19,6 +19,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
+pub use self::model::MemberClock;
 use self::model::{Model, Status};
 use self::users::User;
 pub use self::users::{enable_auth, password_file};
@@ -28,6 +29,17 @@ pub const TICK: Duration = Duration::from_millis(100);
 const OK: Status = ("0", "");
 /// Length of the flag and the size that precede each gRPC message.
 const FRAME_HEAD: usize = 5;
+
+/// A wall clock that is wrong from some time on.
+#[derive(Clone, Copy, Debug)]
+pub struct ClockStep {
+    pub at: Duration,
+    pub by_ms: i64,
+}
+
+tokio::task_local! {
+    pub static CLOCK_STEP: ClockStep;
+}
 
 thread_local! {
     static STORE: RefCell<Option<Store>> = const { RefCell::new(None) };
@@ -39,6 +51,8 @@ pub enum Fault {
     Crash,
     /// Requests wait, as without a quorum. Afterwards all leases have their whole TTL.
     Stall,
+    /// Requests wait, and the time doesn't count against leases.
+    Pause,
     /// Requests wait, and leases expire.
     Partition,
     /// Requests are applied, but get no response. At the end, all connections break.
@@ -104,10 +118,13 @@ fn fault() -> Option<Fault> {
 /// Revokes the expired leases. While the store has no leader, it renews all leases instead, as a new leader would.
 fn expire_leases() {
     let has_no_leader = matches!(fault(), Some(Fault::Crash | Fault::Stall));
+    let is_paused = fault() == Some(Fault::Pause);
     with(|model| {
         for (id, (ttl, renewed)) in model.leases.clone() {
             if has_no_leader {
                 model.leases.insert(id, (ttl, Instant::now()));
+            } else if is_paused {
+                model.leases.insert(id, (ttl, renewed + TICK));
             } else if renewed.elapsed().as_secs() as i64 >= ttl {
                 model.revoke(id).unwrap();
             }
@@ -118,6 +135,18 @@ fn expire_leases() {
 /// Returns the virtual time, if this thread has a store.
 pub fn elapsed() -> Option<Duration> {
     STORE.with_borrow(|store| Some(store.as_ref()?.start.elapsed()))
+}
+
+/// Returns the true time in milliseconds since 1970, if this thread has a store.
+pub fn now_ms() -> Option<i64> {
+    const START_MS: i64 = 1_800_000_000_000;
+    Some(START_MS + elapsed()?.as_millis() as i64)
+}
+
+/// As [`now_ms`], on the clock of the client that is being polled.
+pub fn client_now_ms() -> Option<i64> {
+    let step = CLOCK_STEP.try_get().ok().filter(|step| Some(step.at) <= elapsed());
+    Some(now_ms()? + step.map_or(0, |step| step.by_ms))
 }
 
 /// Connects, if this thread has a store.
@@ -215,7 +244,7 @@ async fn serve(
             _ = changes.changed(), if !watches.is_empty() => {}
         }
         // Requests wait until the fault ends, which `changes` also reports.
-        while matches!(fault(), Some(Fault::Stall | Fault::Partition)) {
+        while matches!(fault(), Some(Fault::Stall | Fault::Pause | Fault::Partition)) {
             changes.changed().await.ok()?;
         }
 
@@ -339,6 +368,13 @@ fn answer(
                 frame(&pb::WatchResponse { header, watch_id: -1, ..Default::default() })
             }
         },
+        "Versions" if !model.member_clocks.is_empty() => {
+            model.member_clocks.rotate_left(1);
+            let MemberClock { member_id, set_at, set_to_ms } = model.member_clocks[0];
+            let header = header.map(|header| pb::ResponseHeader { member_id, ..header });
+            let now_ms = set_to_ms + set_at.elapsed().as_millis() as i64;
+            frame(&folkmoot_proto::folkmootpb::VersionsResponse { header, now_ms, ..Default::default() })
+        }
         "Status" => {
             frame(&pb::StatusResponse { header, version: model.version.into(), ..Default::default() })
         }

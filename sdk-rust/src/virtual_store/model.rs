@@ -22,6 +22,13 @@ pub const NO_LEASE: Status = ("5", "etcdserver: requested lease not found");
 pub const NO_SPACE: Status = ("8", "etcdserver: mvcc: database space exceeded");
 pub const DENIED: Status = ("7", "etcdserver: permission denied");
 
+#[derive(Clone, Copy)]
+pub struct MemberClock {
+    pub member_id: u64,
+    pub set_at: Instant,
+    pub set_to_ms: i64,
+}
+
 #[derive(Default)]
 pub struct Model {
     /// The events of each revision from 2.
@@ -47,6 +54,8 @@ pub struct Model {
     pub compact_revision: i64,
     /// Whether new watches are cancelled, as at the limit of a member.
     pub refuses_watches: bool,
+    /// The members that tell their time, in turn. Without any, the store tells none, like etcd.
+    pub member_clocks: Vec<MemberClock>,
     pub events_sent: usize,
     /// Number of reads of more than one key. Probes are not among them.
     pub ranges_read: usize,

@@ -2,6 +2,7 @@
 
 #![allow(clippy::print_stderr)]
 
+mod clocks;
 #[cfg(feature = "opentelemetry")]
 mod metrics;
 mod observability;
@@ -25,7 +26,9 @@ use crate::virtual_store::{self as store, Fault, TICK, outage};
 
 const SECOND: Duration = Duration::from_secs(1);
 const TEST_MAX: Duration = Duration::from_secs(2 * 60 * 60);
-const FAULTS: [Fault; 3] = [Fault::Crash, Fault::Stall, Fault::Partition];
+const FAULTS: [Fault; 4] = [Fault::Crash, Fault::Stall, Fault::Pause, Fault::Partition];
+/// The faults during which no lease expires.
+const STORE_FAULTS: [Fault; 3] = [Fault::Crash, Fault::Stall, Fault::Pause];
 
 #[derive(Clone, Copy, Debug)]
 struct Case {
@@ -109,8 +112,30 @@ fn s_3_a_session_that_opens_after_an_outage_lasts() {
 }
 
 #[test]
+fn s_5_a_client_never_meets_its_own_dead_keys_after_an_outage() {
+    for_each_case(&[Fault::Crash, Fault::Pause], async |client, case| {
+        let closed = client.session().ttl(case.ttl).open().await.unwrap();
+        closed.mutex("closed").lock().await.unwrap().forget();
+        let dropped = client.session().ttl(case.ttl).open().await.unwrap();
+        dropped.mutex("dropped").lock().await.unwrap().forget();
+        let enter = || Box::pin(client.enter_barrier("b", 2, case.options()));
+        let mut entering = enter();
+        timeout(SECOND, &mut entering).await.unwrap_err();
+
+        let outage = tokio::spawn(case.outage());
+        drop((dropped, entering));
+        // A revocation may still be in its first attempts when the outage ends.
+        let _ = tokio::join!(outage, closed.close(), sleep(case.request_timeout + SECOND));
+
+        timeout(SECOND, enter()).await.expect_err("the barrier has only one live participant");
+        drop(client.try_lock("closed").await.unwrap());
+        drop(client.try_lock("dropped").await.unwrap());
+    });
+}
+
+#[test]
 fn r_2_no_outage_of_the_store_removes_a_live_instance() {
-    for_each_case(&[Fault::Crash, Fault::Stall], async |client, case| {
+    for_each_case(&STORE_FAULTS, async |client, case| {
         let register = |_| client.registry("n").register(Instance::new("s", "h:1")).ttl(case.ttl).open();
         let _registrations = futures_util::future::try_join_all((0..5).map(register)).await.unwrap();
         case.outage().await;
@@ -124,7 +149,7 @@ fn r_2_no_outage_of_the_store_removes_a_live_instance() {
 
 #[test]
 fn r_13_a_group_applies_the_changes_of_an_outage_and_removes_no_other_instance() {
-    for_each_case(&[Fault::Crash, Fault::Stall], async |client, case| {
+    for_each_case(&STORE_FAULTS, async |client, case| {
         let group = client.registry("n").group(case.ttl).unwrap();
         let put = |id| group.put(Instance::new("s", "h:1").id(id));
         futures_util::future::try_join_all(["a", "b", "c"].map(put)).await.unwrap();

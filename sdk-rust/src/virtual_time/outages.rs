@@ -15,13 +15,13 @@ use rand::{RngExt as _, SeedableRng as _};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{SECOND, connect, run};
+use super::{SECOND, STORE_FAULTS, connect, run};
 use crate::client::Client;
 use crate::error::Result;
 use crate::recipes::acquire::AcquireOptions;
 use crate::recipes::election::Tenure;
 use crate::recipes::fence::{FencedTxn, FencingToken};
-use crate::recipes::job::{JobOptions, Tick};
+use crate::recipes::job::{JobOptions, MissedTicks, Tick};
 use crate::recipes::message_queue::{ConsumedMessage, ReceiveOptions};
 use crate::recipes::registry::{Health, Instance, ServiceEvent};
 use crate::recipes::shards::Partition;
@@ -33,12 +33,16 @@ const SHORTEST_OUTAGE: Duration = Duration::from_millis(100);
 /// Time for a recovery, beside one TTL in which the leases from before the outage end. It covers a backoff of a
 /// connection, of a request and of the recipe.
 const RECOVERY_MAX: Duration = Duration::from_secs(15);
+/// Time from the end of an outage until the keys of the lost sessions are gone.
+const REVOCATION_MAX: Duration = Duration::from_secs(2);
 const PARTITIONS: usize = 3;
 
 #[derive(Clone, Copy, Debug)]
 enum Recipe {
     Lead,
     Every,
+    /// A job that must finish every tick.
+    EveryTick,
     Shards,
     Consume,
     Register,
@@ -50,6 +54,7 @@ enum Recipe {
 const RECIPES: &[Recipe] = &[
     Recipe::Lead,
     Recipe::Every,
+    Recipe::EveryTick,
     Recipe::Shards,
     Recipe::Consume,
     Recipe::Register,
@@ -57,7 +62,8 @@ const RECIPES: &[Recipe] = &[
     #[cfg(feature = "config")]
     Recipe::Config,
 ];
-const FAULTS: &[Fault] = &[Fault::Crash, Fault::Stall, Fault::Partition, Fault::LostResponses, Fault::Full];
+const FAULTS: &[Fault] =
+    &[Fault::Crash, Fault::Stall, Fault::Pause, Fault::Partition, Fault::LostResponses, Fault::Full];
 const REFUSALS: &[Fault] = &[Fault::MissingRole, Fault::LatePassword, Fault::LateToken];
 
 #[derive(Clone, Copy, Debug)]
@@ -87,7 +93,7 @@ impl Plan {
             false => random.random_range(SHORTEST_OUTAGE..ttl / 2),
         };
 
-        let longest = *[ttl, 3 * ttl].choose(&mut random).unwrap();
+        let longest = *[ttl, 2 * ttl, 5 * ttl].choose(&mut random).unwrap();
         Self { recipe, fault, ttl, moment, length: random.random_range(SHORTEST_OUTAGE..longest) }
     }
 }
@@ -139,6 +145,27 @@ impl Trial {
             self.write(0, tick.txn(), tick.token()).await
         };
         client.every_with("j", "2s", options, &work).await
+    }
+
+    async fn every_tick(&self, client: Client) -> Result<Infallible> {
+        const INTERVAL_MS: i64 = 1000;
+        let ttl = Some(self.plan.ttl);
+        let options = JobOptions { ttl, missed: MissedTicks::All, repeat: true, ..JobOptions::default() };
+        let work = async |tick: Tick| -> Result<()> {
+            let _alone = self.working[0].try_lock().expect("no other tick runs");
+            if self.last_tick.get() == 0 {
+                self.last_tick.set(tick.time_ms - INTERVAL_MS);
+            }
+            assert!(tick.time_ms <= self.last_tick.get() + INTERVAL_MS, "a tick was lost");
+
+            // Most outages begin during this time, and fail the write.
+            sleep(SECOND * 9 / 10).await;
+            tick.txn().put("work/0", format!("{:020}", tick.token().revision)).commit().await?;
+            self.last_tick.set(tick.time_ms);
+            self.succeeded(0);
+            Ok(())
+        };
+        client.every_with("j", "1s", options, &work).await
     }
 
     async fn shards(&self, client: Client) -> Result<Infallible> {
@@ -212,6 +239,7 @@ impl Trial {
         match self.plan.recipe {
             Recipe::Lead => twice(|client| self.lead(client)).await,
             Recipe::Every => twice(|client| self.every(client)).await,
+            Recipe::EveryTick => twice(|client| self.every_tick(client)).await,
             Recipe::Shards => twice(|client| self.shards(client)).await,
             Recipe::Consume => {
                 tokio::spawn(keep_sending(client));
@@ -259,6 +287,26 @@ fn check_messages() {
     });
 }
 
+/// Returns the leases that hold a leadership, a membership or a claim.
+fn claiming_leases() -> BTreeSet<i64> {
+    let is_claim = |key: &[u8]| [b"e/", b"j/", b"g/", b"q/"].iter().any(|name| key.starts_with(*name));
+    store::with(|store| {
+        store.keys.values().filter(|kv| kv.lease != 0 && is_claim(&kv.key)).map(|kv| kv.lease).collect()
+    })
+}
+
+/// Checks that an outage of the store leaves no dead key in anybody's way (S-5), and removes no instance.
+fn check_leases(plan: Plan, before: &BTreeSet<i64>) {
+    if !STORE_FAULTS.contains(&plan.fault) {
+        return;
+    }
+
+    let were_lost = plan.length >= plan.ttl;
+    assert!(!were_lost || claiming_leases().is_disjoint(before), "a lost session still has keys");
+    let has_removal = store::with(|store| store.deleted.iter().any(|kv| kv.key.starts_with(b"services/")));
+    assert!(!has_removal, "a live instance was removed");
+}
+
 fn check_fences() {
     let writes = store::with(|store| store.puts("work/"));
     for key in writes.iter().map(|write| &write.key).collect::<BTreeSet<_>>() {
@@ -280,12 +328,15 @@ async fn try_outage(plan: Plan) -> Result<Duration, String> {
         if !plan.moment.is_zero() {
             sleep(plan.moment).await;
         }
+        let leases = claiming_leases();
         outage(plan.fault, plan.length).await;
 
         // Work in the first two seconds does not count: requests that have waited in the store succeed at once, also
         // those of a recipe that is about to end.
         let end = Instant::now();
         let works_again = async {
+            sleep(REVOCATION_MAX).await;
+            check_leases(plan, &leases);
             while !trial.has_worked_since(end + 2 * SECOND) {
                 sleep(SECOND / 2).await;
             }

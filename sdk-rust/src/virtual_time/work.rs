@@ -45,6 +45,42 @@ fn e_8_only_an_error_without_an_outage_ends_a_leader() {
 }
 
 #[test]
+fn j_3_a_tick_that_falls_into_a_pause_of_the_store_runs_afterwards() {
+    for length in [2, 7, 14, 25, 45] {
+        run(REQUEST_TIMEOUT, async |client| {
+            let pause = async {
+                sleep(99 * SECOND).await;
+                outage(Fault::Pause, length * SECOND).await;
+                sleep(15 * SECOND).await;
+            };
+            let work = async |_| -> Outcome { Ok(()) };
+            client.every_until("j", "100s", JobOptions::default(), pause, &work).await.unwrap();
+            assert_eq!(client.last_run("j").await.unwrap().unwrap().state, RunState::Succeeded, "{length}");
+        });
+    }
+}
+
+#[test]
+fn j_4_a_failed_tick_is_repeated_only_after_an_outage_and_not_for_ever() {
+    for (repeat, outages, attempts) in [(true, 0, 1), (true, 2, 3), (true, u32::MAX, 8), (false, 2, 1)] {
+        run(REQUEST_TIMEOUT, async |client| {
+            // Like a command, this work shows the client none of its requests.
+            let work = async |tick: Tick| -> Outcome {
+                if tick.attempt <= outages {
+                    tokio::spawn(outage(Fault::Pause, SECOND * 3 / 4));
+                }
+                Err("exit status 1".into())
+            };
+            let options = JobOptions { repeat, ..JobOptions::default() };
+            client.every_until("j", "5m", options, sleep(590 * SECOND), &work).await.unwrap();
+
+            let last = client.last_run("j").await.unwrap().unwrap();
+            assert_eq!((last.state, last.attempt), (RunState::Failed, attempts));
+        });
+    }
+}
+
+#[test]
 fn j_10_work_that_ignores_its_time_limit_blocks_only_its_own_replica() {
     run(REQUEST_TIMEOUT, async |client| {
         let options = JobOptions { time_limit: Some(3 * SECOND), ..JobOptions::default() };

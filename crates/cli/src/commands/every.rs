@@ -52,7 +52,7 @@ pub struct EveryArgs {
     /// Handling of ticks that passed during a run or an outage
     #[arg(long, value_enum, default_value = "latest")]
     missed: Missed,
-    /// Run a tick again if its run was interrupted; a failed run is never repeated
+    /// Run a tick again if its run was interrupted, or failed during an outage of the store
     #[arg(long)]
     repeat: bool,
     /// Time until another replica takes over if this process stops responding: 30s, 1m, or seconds

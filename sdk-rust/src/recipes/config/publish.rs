@@ -2,7 +2,6 @@
 //! unchanged.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::UNIX_EPOCH;
 
 use bytes::Bytes;
 
@@ -928,11 +927,13 @@ impl Publish {
             (None, Some(new)) => format!("recipients {}", new.fingerprint().unwrap_or_default()),
             (None, None) => self.rollout().as_ref().map(Rollout::describe).unwrap_or_default(),
         };
+        // Readers decide by the age of a release whether they may fall back to its predecessor.
+        let time_ms = config.client.checked_now_ms(config.own_key(SCHEMA)?.as_ref()).await?;
         let record = Record {
             kind,
             target,
             rollout: head.rollout.clone().filter(|_| kind == ReleaseKind::Rollout),
-            time_ms: UNIX_EPOCH.elapsed().ok().map(|since| since.as_millis() as i64),
+            time_ms: Some(time_ms),
             author: self.stated_author()?,
             message: self.options.message.clone(),
             changes: ledger::digests(&changes),

@@ -22,21 +22,20 @@ use super::claim::{Claim, ClaimInfo, Kind};
 use super::claim_loop::Claims;
 use super::fence::{FencedTxn, FencingToken};
 use super::membership::{Group, Membership, Recipe};
+use super::retry::through_outages;
 use super::schedule::Schedule;
 use super::waiter::Waiter;
 use crate::client::Client;
-use crate::clock::now_ms;
+use crate::clock::{SKEW_MAX_MS, now_ms};
 use crate::environment;
 use crate::error::{Error, ErrorKind, Result};
-use crate::kv::{Compare, Delete, Is, KeyValue, Put, Txn};
+use crate::kv::{Compare, Delete, Get, Is, KeyValue, Put, Txn};
 use crate::metrics::meters;
 
 /// Most delay of a tick under [`MissedTicks::Skip`].
 const LATE_MAX_MS: i64 = 10_000;
 /// The wall clock can be set, so a replica reads it at least this often.
 const SLEEP_MAX_MS: i64 = 1000;
-/// Difference between clocks that is worth a warning.
-const SKEW_MAX_MS: i64 = 10_000;
 /// Time in which work must end after its time limit. Other replicas then go on without it.
 const STOP_MAX: Duration = Duration::from_secs(10);
 
@@ -61,7 +60,8 @@ pub struct JobOptions {
     pub time_zone: Option<String>,
     /// The treatment of missed ticks.
     pub missed: MissedTicks,
-    /// Whether an interrupted tick runs again. By default, each tick starts at most once.
+    /// Whether a tick runs again if it was interrupted, or has failed during an outage of the store. By default, each
+    /// tick starts at most once.
     pub repeat: bool,
     /// How long a claim survives without contact with the store; 15 s by default, at least 5 s.
     pub ttl: Option<Duration>,
@@ -122,6 +122,8 @@ struct ClaimId {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct NextRun {
     tick_ms: i64,
+    /// Earliest time of the claim.
+    due_ms: i64,
     attempt: u32,
     /// See [`Record::done_ms`].
     done_ms: Option<i64>,
@@ -131,7 +133,7 @@ struct NextRun {
 
 impl NextRun {
     fn at(tick_ms: i64) -> Self {
-        Self { tick_ms, attempt: 1, done_ms: None, request: None }
+        Self { tick_ms, due_ms: tick_ms, attempt: 1, done_ms: None, request: None }
     }
 }
 
@@ -176,7 +178,7 @@ impl Job {
         if is_skipped { self.schedule.after(now) } else { Some(newest) }
     }
 
-    /// Returns the next run, given that no claim is held: the repetition of an interrupted run, else an operator's
+    /// Returns the next run, given that no claim is held: the repetition of the last run, else an operator's
     /// request, else the next tick. Returns `None` if the job is paused without a request, or has no further tick.
     fn next_run(&self, group: &Group, last: Option<&Record>, now: i64) -> Option<NextRun> {
         let request = group.view.get(self.keys.requested.as_bytes()).map(|kv| kv.mod_revision);
@@ -184,21 +186,19 @@ impl Job {
             return None;
         }
 
-        match last {
-            // A run that is still recorded as running, but has no claim, was interrupted.
-            Some(Record { run, done_ms, .. }) if run.state == RunState::Running && self.options.repeat => {
-                Some(NextRun {
-                    attempt: run.attempt.saturating_add(1),
-                    done_ms: *done_ms,
-                    ..NextRun::at(run.tick_ms)
-                })
-            }
-            // A requested run is no tick of the schedule, so it carries over the time up to which the ticks are done.
-            _ if request.is_some() => {
-                Some(NextRun { done_ms: Some(self.done(last)), request, ..NextRun::at(now) })
-            }
-            _ => self.next_tick(last, now).map(NextRun::at),
+        if self.options.repeat
+            && let Some(last) = last
+            && let Some(due_ms) = last.repeat_at(now)
+        {
+            let attempt = last.run.attempt.saturating_add(1);
+            return Some(NextRun { due_ms, attempt, done_ms: last.done_ms, ..NextRun::at(last.run.tick_ms) });
         }
+
+        // A requested run is no tick of the schedule, so it carries over the time up to which the ticks are done.
+        if request.is_some() {
+            return Some(NextRun { done_ms: Some(self.done(last)), request, ..NextRun::at(now) });
+        }
+        self.next_tick(last, now).map(NextRun::at)
     }
 
     /// Logs why this replica runs nothing, unless that was also the last warning.
@@ -215,7 +215,11 @@ impl Job {
         let name = group.name.clone();
         meters::announce_job(&name);
         let schedule = self.schedule.to_string();
+        let client = group.session.client().clone();
+        let mut has_probed = false;
         loop {
+            let is_store_up = std::mem::take(&mut has_probed);
+            let now = through_outages(|| client.checked_now_ms(self.keys.last.as_bytes())).await?;
             group.catch_up()?;
             // The oldest replica decides the schedule. `members` fails unless it includes this one, so it is not empty.
             let schedule_in_force = group.members()?[0].value_text().into_owned();
@@ -228,7 +232,6 @@ impl Job {
             };
 
             let last = Record::parse(stored)?;
-            let now = now_ms();
             // The record is new to this replica, or was deleted and created again. Without a run in it, ticks count
             // from now.
             if self.record_created != stored.create_revision {
@@ -252,12 +255,20 @@ impl Job {
                 let text = "last tick of the job is in the future, check the clocks, or delete its record";
                 self.warn(&name, format!("{text} key={:?}", self.keys.last));
             } else if let (None, Some(next)) = (runner, self.next_run(group, last.as_ref(), now)) {
-                if next.tick_ms <= now {
-                    let txn = self.claim_txn(group, stored.mod_revision, last, next);
+                let is_due = next.due_ms <= now;
+                if is_due && is_store_up {
+                    let txn = self.claim_txn(group, stored.mod_revision, last, next, now);
                     group.try_claim(txn).await?;
                     continue;
                 }
-                wake = wake.min(next.tick_ms);
+                // A claim that waits in a stalled store can take effect after its session is lost, which would cost
+                // the tick. So let a read wait instead, and then decide again.
+                if is_due {
+                    through_outages(|| client.get(Get::new(&*self.keys.runner))).await?;
+                    has_probed = true;
+                    continue;
+                }
+                wake = wake.min(next.due_ms);
             }
 
             let pause = Duration::from_millis(wake.abs_diff(now));
@@ -266,7 +277,7 @@ impl Job {
     }
 
     /// Returns the transaction that claims `next`, if the record `last` still has the revision `modified`.
-    fn claim_txn(&self, group: &Group, modified: i64, last: Option<Record>, next: NextRun) -> Txn {
+    fn claim_txn(&self, group: &Group, modified: i64, last: Option<Record>, next: NextRun, now: i64) -> Txn {
         let keys = &self.keys;
         let record = Record {
             schedule: self.schedule.to_string(),
@@ -274,13 +285,14 @@ impl Job {
             done_ms: next.done_ms,
             failing: last.clone().and_then(|last| last.without_claim().failures(modified)),
             is_stopped: false,
+            retry_ms: None,
             run: JobRun {
                 tick_ms: next.tick_ms,
                 attempt: next.attempt,
                 runner: environment::process(),
                 state: RunState::Running,
                 error: None,
-                started_ms: now_ms(),
+                started_ms: now,
                 ended_ms: None,
             },
         };
@@ -317,7 +329,7 @@ impl Job {
         let info =
             ClaimInfo { time_ms: record.run.tick_ms, attempt: record.run.attempt, ..ClaimInfo::default() };
         let stopped = Record { is_stopped: true, ..record.clone() }.put(&self.keys.last);
-        let run = Run::start(&waiter, record, self.schedule.clone(), self.limit);
+        let run = Run::start(&waiter, record, self.schedule.clone(), self.limit, self.options.repeat);
 
         let mut claim = Claim::new(waiter, Kind::Tick(run), info);
         claim.held.put_before_release(stopped);
@@ -431,6 +443,7 @@ mod tests {
             done_ms: None,
             failing: None,
             is_stopped: false,
+            retry_ms: None,
             run,
         }
     }

@@ -10,6 +10,11 @@ pub(super) const RUNS_KEPT: u64 = 20;
 /// A runner writes far less. The parser keeps unknown fields, at many times their size.
 const RECORD_BYTES_MAX: usize = 64 << 10;
 
+const RETRY_DELAY_FIRST_MS: i64 = 1000;
+/// On a slow link every run seems to meet an outage. The retries must end, or a bug would hold up all later ticks.
+const RETRY_DOUBLINGS_MAX: u32 = 6;
+const RETRY_DELAY_MAX_MS: i64 = RETRY_DELAY_FIRST_MS << RETRY_DOUBLINGS_MAX;
+
 /// The keys below the name of a job.
 #[derive(Debug)]
 pub(super) struct JobKeys {
@@ -104,6 +109,9 @@ pub(super) struct Record {
     /// Whether the replica has given up the run because it stops. This distinguishes a deployment from a crash.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_stopped: bool,
+    /// For a run that has failed during an outage: the time from which its tick may run again.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub retry_ms: Option<i64>,
     #[serde(flatten)]
     pub run: JobRun,
 }
@@ -124,6 +132,22 @@ impl Record {
     /// Returns the time up to which the ticks of the schedule are done.
     pub fn done(&self) -> i64 {
         self.done_ms.unwrap_or(self.run.tick_ms)
+    }
+
+    /// Returns when a job with `repeat` runs this tick again, given that its claim is gone; `None` if it doesn't (J-4).
+    pub fn repeat_at(&self, now: i64) -> Option<i64> {
+        match self.run.state {
+            RunState::Running => Some(now),
+            // No runner waits longer, so a later time comes from a wrong clock.
+            RunState::Failed => self.retry_ms.map(|at| if at > now + RETRY_DELAY_MAX_MS { now } else { at }),
+            RunState::Succeeded | RunState::Interrupted => None,
+        }
+    }
+
+    /// Returns the delay after a failure during an outage; `None` once the attempts are used up.
+    pub fn retry_delay_ms(&self) -> Option<i64> {
+        let doublings = self.run.attempt.saturating_sub(1);
+        (doublings <= RETRY_DOUBLINGS_MAX).then(|| RETRY_DELAY_FIRST_MS << doublings)
     }
 
     /// Returns the failures up to and including this run. `revision` is that of this record.

@@ -6,10 +6,11 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::record::{JobKeys, Record, RunState};
-use crate::clock::now_ms;
+use crate::clock::BootInstant;
 use crate::error::{Error, ErrorKind, Result};
-use crate::kv::Txn;
+use crate::kv::{Compare, Is, Put, Txn};
 use crate::metrics::meters::{FAILED, INTERRUPTED, SUCCEEDED, Timer};
+use crate::outage;
 use crate::recipes::claim::shortened;
 use crate::recipes::schedule::Schedule;
 use crate::recipes::wait_queue::HeldLock;
@@ -24,10 +25,18 @@ pub(super) struct TimeLimit {
     pub stop: Duration,
 }
 
+/// What it takes to record the end of a run.
+#[derive(Clone, Debug)]
+struct Attempt {
+    record: Record,
+    started: BootInstant,
+    may_repeat: bool,
+}
+
 /// A running tick. A task supervises it until it is dropped, because the work may block the caller's thread.
 #[derive(Debug)]
 pub(crate) struct Run {
-    record: Record,
+    attempt: Box<Attempt>,
     /// Receives an error at the time limit.
     overdue: watch::Receiver<Option<Error>>,
     /// Dropping it ends the task.
@@ -42,12 +51,15 @@ impl Run {
         record: Record,
         schedule: Schedule,
         limit: Option<TimeLimit>,
+        may_repeat: bool,
     ) -> Self {
+        let warnings = warn_of_passing_ticks(runner.name.clone(), schedule, record.run.started_ms);
+        let attempt = Attempt { record, started: BootInstant::now(), may_repeat };
+
         let (report_overdue, overdue) = watch::channel(None);
         // This channel carries no value. Dropping the run drops `supervised`, which closes it and ends the task.
         let (supervision, supervised) = watch::channel(());
-        let warnings = warn_of_passing_ticks(runner.name.clone(), schedule);
-        let enforcement = enforce(limit, runner.clone(), record.clone(), report_overdue);
+        let enforcement = enforce(limit, runner.clone(), attempt.clone(), report_overdue);
 
         runner.session.connections().handle.spawn(async move {
             tokio::select! {
@@ -56,7 +68,7 @@ impl Run {
                 _ = futures_util::future::join(warnings, enforcement) => {}
             }
         });
-        Self { record, overdue, supervised, timer: Timer::job_run(&runner.name) }
+        Self { attempt: Box::new(attempt), overdue, supervised, timer: Timer::job_run(&runner.name) }
     }
 
     /// Fails after the time limit.
@@ -95,13 +107,12 @@ impl Run {
             (None, None) => SUCCEEDED,
         };
         self.timer.end(outcome);
-        record_end(held, self.record, overdue.or(error)).await;
+        record_end(held, *self.attempt, overdue.or(error)).await;
     }
 }
 
 /// Warns of the first tick that passes, and then of the second, the fourth and so on.
-async fn warn_of_passing_ticks(name: String, schedule: Schedule) {
-    let started = now_ms();
+async fn warn_of_passing_ticks(name: String, schedule: Schedule, started: i64) {
     let mut previous = started;
     for passed in 1u64.. {
         let Some(tick) = schedule.after(previous) else { return };
@@ -119,7 +130,7 @@ async fn warn_of_passing_ticks(name: String, schedule: Schedule) {
 async fn enforce(
     limit: Option<TimeLimit>,
     runner: Waiter,
-    record: Record,
+    attempt: Attempt,
     overdue: watch::Sender<Option<Error>>,
 ) {
     let Some(limit) = limit else { return };
@@ -135,21 +146,43 @@ async fn enforce(
 
     // In a task of its own, so that the end of the work does not cancel the record.
     let error = format!("work did not stop: {text}");
-    tokio::spawn(record_end(HeldLock::without_gate(runner), record, Some(error)));
+    tokio::spawn(record_end(HeldLock::without_gate(runner), attempt, Some(error)));
+}
+
+/// Returns whether an outage can explain the failure of a run that began at `started`.
+async fn has_met_outage(runner: &Waiter, started: BootInstant) -> bool {
+    if !outage::explains_failure(started) {
+        // The work may have given up early, or be a command whose requests this process can't see. A write that
+        // changes nothing reveals an outage that still lasts.
+        let never = Compare::create_revision(runner.key.clone(), Is::Less, 0);
+        let probe = Txn::new().when(never).and_then(Put::new(&runner.key, ""));
+        let _ = runner.session.client().commit_idempotent(probe).await;
+    }
+    outage::explains_failure(started)
 }
 
 /// Stores the end of a run and deletes its claim, in one transaction. The run has failed if there is an `error`.
 /// Problems are only logged.
-async fn record_end(held: HeldLock, mut record: Record, error: Option<String>) {
+async fn record_end(held: HeldLock, attempt: Attempt, error: Option<String>) {
+    let Attempt { mut record, started, may_repeat } = attempt;
     let name = held.waiter().name.clone();
     let tick_ms = record.run.tick_ms;
     record.run.state = if error.is_some() { RunState::Failed } else { RunState::Succeeded };
     record.run.error = error.as_deref().map(shortened);
-    record.run.ended_ms = Some(now_ms());
+    let ended_ms = held.waiter().session.client().corrected_now_ms();
+    record.run.ended_ms = Some(ended_ms);
+
+    // A longer outage would have interrupted the run, and the tick would run again.
+    if error.is_some() && may_repeat && Box::pin(has_met_outage(held.waiter(), started)).await {
+        record.retry_ms = record.retry_delay_ms().map(|delay_ms| ended_ms + delay_ms);
+    }
 
     let result = Txn::new().and_then(record.put(&JobKeys::of(&name).last));
     match (held.release_with(result).await, error) {
         (Ok(response), None) if response.succeeded => {}
+        (Ok(response), Some(error)) if response.succeeded && record.retry_ms.is_some() => {
+            tracing::warn!(name, tick_ms, error, "job failed during an outage, the tick will run again")
+        }
         (Ok(response), Some(error)) if response.succeeded => {
             tracing::error!(name, tick_ms, error, "job failed")
         }

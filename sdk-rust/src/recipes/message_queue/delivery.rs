@@ -8,7 +8,6 @@ use futures_util::StreamExt as _;
 
 use super::ReceiveOptions;
 use super::layout::{Attempts, QueueKeys, new_id};
-use crate::clock::now_ms;
 use crate::environment;
 use crate::error::{Error, ErrorKind, Result};
 use crate::kv::{Compare, Delete, Is, Keys, Order, Put, SortBy, Txn};
@@ -160,7 +159,7 @@ impl Receiver<'_> {
             attempts_revision: kv.mod_revision,
         });
 
-        let now = now_ms();
+        let now = client.checked_now_ms(prefix(&self.keys.name).as_ref()).await?;
         let free = new_messages
             .chain(failed_messages)
             .filter(|message| !claimed_ids.contains(&message.id) && !skipped.contains(&message.id));
@@ -179,7 +178,8 @@ impl Receiver<'_> {
         let mut changes = self.session.client().watch(queue).open_at(head.revision + 1)?;
         let until_due = match head.next_due_ms {
             Some(due_ms) => {
-                let left_ms = due_ms.saturating_sub(now_ms()).clamp(0, SLEEP_MAX_MS);
+                let now = self.session.client().corrected_now_ms();
+                let left_ms = due_ms.saturating_sub(now).clamp(0, SLEEP_MAX_MS);
                 Duration::from_millis(left_ms.unsigned_abs())
             }
             None => Duration::MAX,
@@ -206,12 +206,12 @@ impl Receiver<'_> {
         let Candidate { id, attempts: earlier_attempts, .. } = candidate;
 
         // The claim already stores the delay, because a receiver that dies cannot.
-        let now = now_ms();
+        let now = session.client().corrected_now_ms();
         let count = earlier_attempts.count.saturating_add(1);
         let delay_ms = policy.delay_ms(count);
         let since_ms = if earlier_attempts.count == 0 { now } else { earlier_attempts.since_ms };
-        let attempts =
-            Attempts { due_ms: now + delay_ms, count, since_ms, error: earlier_attempts.error.clone() };
+        let due_ms = now.saturating_add(delay_ms);
+        let attempts = Attempts { due_ms, count, since_ms, error: earlier_attempts.error.clone() };
 
         let put_claim = Put::new(keys.claims.key(id), environment::process()).lease(session.lease());
         let claim =
@@ -326,7 +326,7 @@ impl Delivery {
     /// Starts the delay anew, records the error of the work, and releases. Returns whether the message was still held.
     pub async fn give_back(self, held: HeldLock, error: Option<String>) -> Result<bool> {
         let Self { keys, id, mut attempts, delay_ms } = self;
-        attempts.due_ms = now_ms() + delay_ms;
+        attempts.due_ms = held.waiter().session.client().corrected_now_ms().saturating_add(delay_ms);
         if let Some(error) = error {
             tracing::warn!(name = keys.name, id = %id.escape_ascii(), attempt = attempts.count, error, "message failed");
             attempts.error = Some(shortened(&error));

@@ -19,7 +19,6 @@ use crate::backoff::Backoff;
 use crate::client::Client;
 use crate::error::{Error, ErrorKind, Result};
 use crate::kv::{Compare, Delete, Event, EventKind, Get, Is, KeyValue, Keys, Put, Txn};
-use crate::lease_keeper;
 use crate::outage::{RetryLog, is_outage};
 use crate::recipes::retry::or_lost;
 use crate::session::{BindLeases, Session};
@@ -133,7 +132,7 @@ impl RegistrationTask {
     pub fn end_sessions(&mut self) {
         self.renewals.clear();
         for session in self.sessions.drain(..).filter(|session| session.check().is_err()) {
-            lease_keeper::give_up(session.connections(), session.deadline());
+            session.abandon_lease();
         }
     }
 

@@ -28,7 +28,7 @@ public final class JobOptions {
         return this;
     }
 
-    /** Sets whether a tick runs again if its runner died; false by default. */
+    /** Sets whether a tick runs again if its runner died, or if it failed in an outage; false by default. */
     public JobOptions repeat(boolean repeat) {
         this.repeat = repeat;
         return this;

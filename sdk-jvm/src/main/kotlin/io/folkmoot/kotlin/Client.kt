@@ -219,7 +219,7 @@ public class Client(public val java: io.folkmoot.Client) : AutoCloseable {
      *
      * @param schedule an interval such as `1h30m`, or a cron expression with 5 or 6 fields
      * @param timeZone time zone of a cron expression, such as `Europe/Berlin`; UTC by default
-     * @param repeat whether a tick runs again if its runner died
+     * @param repeat whether a tick runs again if its runner died, or if it failed during an outage of the store
      * @param ttl how long a claim survives without contact with the store; 15 s by default
      * @param timeLimit time after which a run is cancelled, and recorded as failed
      * @param grace how long a running tick may continue when this call is cancelled

@@ -31,7 +31,7 @@ public @interface Every {
     /** The missed ticks that still run. */
     MissedTicks missed() default MissedTicks.LATEST;
 
-    /** Whether a tick runs again if its runner died. */
+    /** Whether a tick runs again if its runner died, or if it failed in an outage. */
     boolean repeat() default false;
 
     /** The time for which a claim survives without contact with the store. */
