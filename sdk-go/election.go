@@ -61,7 +61,6 @@ func (c *Client) Lead(
 // whose request can reveal an outage for which the work gave up too early.
 func (c *Client) shouldCampaignAgain(name string, won time.Time, err, loss error) bool {
 	logger := c.store.Logger().With("name", name, "error", err)
-	explainedSince := time.Now().Add(-min(time.Since(won), outageExplainsFor))
 	switch {
 	case c.store.Context().Err() != nil || errors.Is(loss, store.Closed):
 		return false
@@ -69,13 +68,19 @@ func (c *Client) shouldCampaignAgain(name string, won time.Time, err, loss error
 		// The session has logged the loss.
 	case store.IsLoss(loss):
 		logger.Warn("leadership lost, campaigning again")
-	case store.OutageSince(explainedSince), store.IsRefusal(err):
+	case isExplainedByOutage(err, won):
 		logger.Warn("work of the leader failed during an outage, campaigning again")
 	default:
 		logger.Error("work of the leader failed, and this process campaigns no more")
 		return false
 	}
 	return true
+}
+
+// isExplainedByOutage reports whether an outage can explain the failure of work that has just ended (E-8, J-4).
+func isExplainedByOutage(failure error, started time.Time) bool {
+	since := time.Now().Add(-min(time.Since(started), outageExplainsFor))
+	return store.OutageSince(since) || store.IsRefusal(failure)
 }
 
 // Election is a named election within a [Session]. Unlike [Client.Lead], it never campaigns again by itself.

@@ -18,8 +18,6 @@ const (
 	lateMaxMs = 10_000
 	// sleepMaxMs is the longest time between two readings of the wall clock, which can be set.
 	sleepMaxMs = 1000
-	// skewMaxMs is the difference between clocks that is worth a warning.
-	skewMaxMs = 10_000
 )
 
 // MissedTicks is the treatment of ticks that passed during a long run, during an outage, or without a live replica.
@@ -54,7 +52,8 @@ func WithMissedTicks(missed MissedTicks) JobOption {
 	return jobOption(func(j *job) { j.missed = missed })
 }
 
-// WithRepeat runs an interrupted tick again. By default, each tick starts at most once.
+// WithRepeat runs a tick again if it was interrupted, or has failed during an outage of the store. By default,
+// each tick starts at most once.
 func WithRepeat() JobOption {
 	return jobOption(func(j *job) { j.repeats = true })
 }
@@ -130,11 +129,17 @@ type job struct {
 	recordCreated int64
 	// warning is the last logged reason for which this replica runs nothing.
 	warning string
+	// hasProbed is set between the read that precedes a claim and the next decision.
+	hasProbed bool
+	// runStarted is the start of the latest run.
+	runStarted time.Time
 }
 
 // nextRun is a run that may be claimed once its time has come.
 type nextRun struct {
-	tickMs  int64
+	tickMs int64
+	// dueMs is the earliest time of the claim.
+	dueMs   int64
 	attempt uint32
 	doneMs  *int64
 	// request is the operator's request that this run fulfils.
@@ -180,6 +185,9 @@ func (j *job) serve(ctx context.Context) error {
 	// The view still shows a claim for a moment after its release.
 	var lastToken int64
 	for ctx.Err() == nil {
+		if err := j.checkClock(claiming); err != nil {
+			return err
+		}
 		members, err := g.members()
 		if err != nil {
 			return err
@@ -210,12 +218,18 @@ func (j *job) serve(ctx context.Context) error {
 	return store.ContextError(ctx)
 }
 
+// checkClock waits through an outage, which must not cost the session (J-8).
+func (j *job) checkClock(ctx context.Context) error {
+	check := func() error { return j.client.store.CheckClock(ctx, j.keys.last) }
+	return j.client.persist(ctx, j.name, &j.acceptance, check)
+}
+
 // readRecord returns the last run, or nil. A record that is new to this replica lets ticks count from now.
 func (j *job) readRecord(g *group) (*runRecord, error) {
 	stored := g.view.Get(j.keys.last)
 	if stored.GetCreateRevision() != j.recordCreated {
 		j.recordCreated = stored.GetCreateRevision()
-		j.since = time.Now().UnixMilli()
+		j.since = j.client.store.NowMs()
 	}
 	if stored == nil {
 		return nil, nil
@@ -225,8 +239,10 @@ func (j *job) readRecord(g *group) (*runRecord, error) {
 
 // claimOrWait sends the claim of a run that is due, or else waits for a change or for the next tick.
 func (j *job) claimOrWait(ctx context.Context, g *group, last *runRecord, scheduleInForce string) error {
-	now := time.Now().UnixMilli()
+	now := j.client.store.NowMs()
 	wake := now + sleepMaxMs
+	isStoreUp := j.hasProbed
+	j.hasProbed = false
 
 	switch {
 	case g.view.Get(j.keys.last) == nil:
@@ -236,16 +252,23 @@ func (j *job) claimOrWait(ctx context.Context, g *group, last *runRecord, schedu
 		j.since = now
 		j.warn("job stands by until the replicas with another schedule have stopped",
 			"own", j.schedule.String(), "theirs", fmt.Sprintf("%.*s", shownCharsMax, scheduleInForce))
-	case last != nil && last.done() > now+skewMaxMs:
+	case last != nil && last.done() > now+store.SkewMaxMs:
 		j.warn("last tick of the job is in the future, check the clocks, or delete its record", "key", j.keys.last)
 	case g.view.Get(j.keys.runner) == nil:
 		j.warning = ""
 		next, exists := j.nextRun(g, last, now)
-		if exists && next.tickMs <= now {
+		isDue := exists && next.dueMs <= now
+		switch {
+		case isDue && isStoreUp:
 			return g.tryClaim(ctx, j.claim(g, last, next))
-		}
-		if exists {
-			wake = min(wake, next.tickMs)
+		case isDue:
+			// A claim that waits in a stalled store can take effect after its session is lost, which would cost the tick.
+			// So let a read wait instead, and then decide again.
+			_, err := g.session.DoThroughRefusals(ctx, j.name, clientv3.OpGet(j.keys.runner))
+			j.hasProbed = err == nil
+			return err
+		case exists:
+			wake = min(wake, next.dueMs)
 		}
 	}
 	return g.awaitChange(ctx, time.Duration(wake-now)*time.Millisecond)
@@ -258,19 +281,23 @@ func (j *job) warn(reason string, attributes ...any) {
 	}
 }
 
-// nextRun returns the repetition of an interrupted run, else an operator's request, else the next tick (J-4, J-13).
+// nextRun returns the repetition of the last run, else an operator's request, else the next tick (J-4, J-13).
 func (j *job) nextRun(g *group, last *runRecord, now int64) (next nextRun, exists bool) {
 	request := g.view.Get(j.keys.requested)
-	switch {
-	case request == nil && g.view.Get(j.keys.paused) != nil:
+	if request == nil && g.view.Get(j.keys.paused) != nil {
 		return nextRun{}, false
-	case j.repeats && last != nil && last.State == RunRunning:
-		return nextRun{tickMs: last.TickMs, attempt: oneMore(last.Attempt), doneMs: last.DoneMs}, true
-	case request != nil:
-		return nextRun{tickMs: now, attempt: 1, doneMs: new(j.done(last)), request: request}, true
+	}
+
+	if j.repeats && last != nil {
+		if dueMs, isRepeated := last.repeatAt(now); isRepeated {
+			return nextRun{tickMs: last.TickMs, dueMs: dueMs, attempt: oneMore(last.Attempt), doneMs: last.DoneMs}, true
+		}
+	}
+	if request != nil {
+		return nextRun{tickMs: now, dueMs: now, attempt: 1, doneMs: new(j.done(last)), request: request}, true
 	}
 	tick, exists := j.nextTick(last, now)
-	return nextRun{tickMs: tick, attempt: 1}, exists
+	return nextRun{tickMs: tick, dueMs: tick, attempt: 1}, exists
 }
 
 // done returns the time up to which the ticks are done. A new schedule does not catch up on older ticks.
@@ -311,7 +338,7 @@ func (j *job) claim(g *group, last *runRecord, next nextRun) change {
 		Attempt:   next.attempt,
 		Runner:    processName(),
 		State:     RunRunning,
-		StartedMs: time.Now().UnixMilli(),
+		StartedMs: j.client.store.NowMs(),
 	}
 	if last != nil {
 		record.Number = last.Number + 1

@@ -23,6 +23,11 @@ const (
 	errorCharsMax = 1000
 	// noRecord is the value of a job's record before its first run.
 	noRecord = "null"
+
+	retryDelayFirstMs = 1000
+	// On a slow link every run seems to meet an outage. The retries must end, or a bug would hold up all later ticks.
+	retryDoublingsMax = 6
+	retryDelayMaxMs   = retryDelayFirstMs << retryDoublingsMax
 )
 
 // RunState is the state of a [JobRun].
@@ -110,6 +115,8 @@ type runRecord struct {
 	DoneMs *int64 `json:"done_ms,omitempty"`
 	// Failing holds the failures before this run.
 	Failing *failureStreak `json:"failing,omitempty"`
+	// RetryMs is set for a run that has failed during an outage: the time from which its tick may run again.
+	RetryMs *int64 `json:"retry_ms,omitempty"`
 	// IsStopped distinguishes an orderly stop of the replica from a crash.
 	IsStopped bool     `json:"is_stopped,omitempty"`
 	TickMs    int64    `json:"tick_ms"`
@@ -171,14 +178,34 @@ func (r runRecord) withoutClaim() runRecord {
 }
 
 // ended returns the record of a run whose work has returned failure, which may be nil.
-func (r runRecord) ended(failure error) runRecord {
-	r.EndedMs = new(time.Now().UnixMilli())
+func (r runRecord) ended(failure error, nowMs int64) runRecord {
+	r.EndedMs = &nowMs
 	r.State = RunSucceeded
 	if failure != nil {
 		r.State = RunFailed
 		r.Error = new(fmt.Sprintf("%.*s", errorCharsMax, failure))
 	}
 	return r
+}
+
+// withRetry lets the tick of an ended run start again after a delay, unless its attempts are used up.
+func (r runRecord) withRetry() runRecord {
+	if doublings := max(r.Attempt, 1) - 1; doublings <= retryDoublingsMax {
+		r.RetryMs = new(*r.EndedMs + retryDelayFirstMs<<doublings)
+	}
+	return r
+}
+
+// repeatAt returns when a job with [WithRepeat] runs this tick again, given that its claim is gone (J-4).
+func (r runRecord) repeatAt(nowMs int64) (dueMs int64, isRepeated bool) {
+	switch {
+	case r.State != RunFailed || r.RetryMs == nil:
+		return nowMs, r.State == RunRunning
+	case *r.RetryMs > nowMs+retryDelayMaxMs:
+		// No runner waits that long, so the time comes from a wrong clock.
+		return nowMs, true
+	}
+	return *r.RetryMs, true
 }
 
 // failures returns the failures up to and including this run, whose record has the given revision (J-5).

@@ -23,6 +23,7 @@ func (j *job) run(ctx context.Context, claim *Fence, record runRecord) error {
 	defer claim.session.Hold("tick", j.name)()
 	defer claim.end(claim.released())
 	defer claim.watchKey().Stop()
+	j.runStarted = time.Now()
 	state := RunInterrupted
 	endMeter := jobRunMetrics.start(j.client.store, j.name)
 	defer func() { endMeter(string(state)) }()
@@ -46,9 +47,29 @@ func (j *job) run(ctx context.Context, claim *Fence, record runRecord) error {
 		return j.recordStop(recording, claim, record)
 	}
 
-	record = record.ended(failure)
+	record = j.conclude(recording, claim, record, failure)
 	state = record.State
 	return j.recordEnd(recording, claim, record)
+}
+
+// conclude returns the record of a run whose work has returned failure, which may be nil.
+func (j *job) conclude(ctx context.Context, claim *Fence, record runRecord, failure error) runRecord {
+	record = record.ended(failure, j.client.store.NowMs())
+	if failure == nil || !j.repeats {
+		return record
+	}
+
+	if !isExplainedByOutage(failure, j.runStarted) {
+		// The work may have given up early, or have used a client that this one can't see. A write that changes nothing
+		// reveals an outage that still lasts.
+		never := createdAt(j.keys.runner, -1)
+		_, _ = when(never).do(putLeased(claim.session, j.keys.runner, "")).commitInTime(ctx, claim.session)
+	}
+	// A longer outage would have interrupted the run, and the tick would run again.
+	if isExplainedByOutage(failure, j.runStarted) {
+		return record.withRetry()
+	}
+	return record
 }
 
 // superviseWork calls the work, beside the goroutines that watch its duration.
@@ -70,7 +91,7 @@ func (j *job) superviseWork(ctx context.Context, claim *Fence, record runRecord)
 // warnOfPassingTicks warns of the first tick that passes, and then of the second, the fourth and so on.
 func (j *job) warnOfPassingTicks(ctx context.Context) {
 	started := time.Now()
-	previous := started.UnixMilli()
+	previous := j.client.store.NowMs()
 	for passed := uint(1); ; passed++ {
 		tick, exists := j.schedule.After(previous)
 		if !exists || store.Sleep(ctx, time.UnixMilli(tick).Sub(time.UnixMilli(previous))) != nil {
@@ -99,8 +120,9 @@ func (j *job) enforceTimeLimit(ctx context.Context, claim *Fence, record runReco
 		return
 	}
 	j.logger.Error("work ignores its time limit, and only other replicas run ticks until it ends")
+	failure := errors.New("work did not stop: " + j.overdueText())
 	// If this fails, the end of the work tries again.
-	_ = j.recordEnd(ctx, claim, record.ended(errors.New("work did not stop: "+j.overdueText())))
+	_ = j.recordEnd(ctx, claim, j.conclude(ctx, claim, record, failure))
 }
 
 // recordStop marks a run as given up in an orderly stop, so that it does not count as a crash (J-5).
@@ -116,7 +138,9 @@ func (j *job) recordStop(ctx context.Context, claim *Fence, record runRecord) er
 // recordEnd stores the end of a run and deletes its claim, in one transaction.
 func (j *job) recordEnd(ctx context.Context, claim *Fence, record runRecord) error {
 	logger := j.logger.With("tick_ms", record.TickMs)
-	if record.Error != nil {
+	if record.RetryMs != nil && record.Error != nil {
+		logger.Warn("job failed during an outage, the tick will run again", "error", *record.Error)
+	} else if record.Error != nil {
 		logger.Error("job failed", "error", *record.Error)
 	}
 

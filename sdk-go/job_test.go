@@ -14,6 +14,7 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 
 	"github.com/folkmoot/folkmoot/sdk-go/internal/schedule"
+	"github.com/folkmoot/folkmoot/sdk-go/internal/store"
 )
 
 func TestJ3_TheOptionSelectsAmongMissedTicks(t *testing.T) {
@@ -75,6 +76,46 @@ func TestJ5_OtherDataIsNoRecord(t *testing.T) {
 			t.Errorf("%.200s: %v", value, err)
 		}
 	}
+}
+
+func TestJ4_ATickThatFailsInAShortOutageRunsAgain(t *testing.T) {
+	r := newRecipeTest(t)
+	ctx, stop := context.WithCancel(r.ctx)
+	var ticks []*Tick
+	r.expect(r.Every(ctx, "j", "10ms", func(ctx context.Context, tick *Tick) error {
+		if ticks = append(ticks, tick); len(ticks) > 1 {
+			stop()
+			return nil
+		}
+		r.member.Stop()
+		defer r.member.Start()
+		ctx, cancel := context.WithTimeout(ctx, time.Second)
+		defer cancel()
+		return tick.Put(ctx, "data", "")
+	}, WithRepeat()), context.Canceled)
+
+	if !ticks[1].Time.Equal(ticks[0].Time) || ticks[1].Attempt != 2 {
+		t.Errorf("%+v follows %+v", ticks[1], ticks[0])
+	}
+}
+
+func TestJ8_AReplicaWhoseClockIsAheadRunsNoTickEarly(t *testing.T) {
+	r := newRecipeTest(t)
+	withWrongClock := func(s *clientSettings) {
+		s.WallClock = func() time.Time { return time.Now().Add(24 * time.Hour) }
+	}
+	replica, err := Connect(r.ctx, WithEndpoints(r.member.Endpoint()), WithLogger(r.store.Logger()), withWrongClock)
+	r.expect(err, nil)
+	defer replica.Close()
+
+	ctx, stop := context.WithCancel(r.ctx)
+	r.expect(replica.Every(ctx, "j", "10ms", func(_ context.Context, tick *Tick) error {
+		if early := time.Until(tick.Time); early.Milliseconds() > store.SkewMaxMs {
+			t.Errorf("the tick is %v early", early)
+		}
+		stop()
+		return nil
+	}), context.Canceled)
 }
 
 func TestJ11_TheGraceCountsFromTheStop(t *testing.T) {

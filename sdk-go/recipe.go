@@ -111,7 +111,7 @@ func cleanUp(ctx context.Context, connection *store.Store, task func(context.Con
 	}
 }
 
-// closeBriefly revokes a session's lease as in cleanUp. If the revocation fails, the lease expires.
+// closeBriefly revokes a session's lease as in cleanUp.
 func closeBriefly(ctx context.Context, session *store.Session) {
 	cleanUp(ctx, session.Store(), func(ctx context.Context) { _ = session.Close(ctx) })
 }

@@ -9,6 +9,7 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 
 	"github.com/folkmoot/folkmoot/sdk-go/internal/items"
+	"github.com/folkmoot/folkmoot/sdk-go/internal/store"
 	"github.com/folkmoot/folkmoot/sdk-go/internal/vectors"
 )
 
@@ -72,7 +73,7 @@ func FuzzRecordsFromTheStore(f *testing.F) {
 	f.Add([]byte("folkmoot-age:0:Ci0tLSA="))
 	f.Fuzz(func(t *testing.T, record []byte) {
 		decodeChanges(record)
-		numberField(record, 1)
+		store.NumberField(record, 1)
 		redact(string(record), string(record[len(record)/2:]))
 		if _, err := decrypt(string(record), nil); err == nil {
 			t.Fatal("decrypted without a key")

@@ -6,7 +6,6 @@ import (
 	"sync"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
-	"google.golang.org/protobuf/encoding/protowire"
 
 	"github.com/folkmoot/folkmoot/sdk-go/internal/store"
 )
@@ -68,25 +67,14 @@ func verifiedReport(ctx context.Context, connection *store.Store, kv *mvccpb.Key
 	return r, nil
 }
 
-// isWriterRevoked reports whether the user of a report was deleted, or has lost the right to write it. It encodes the
-// call by hand, because no other part of the module needs the messages of folkmoot.proto.
+// isWriterRevoked reports whether the user of a report was deleted, or has lost the right to write it.
 func isWriterRevoked(ctx context.Context, connection *store.Store, r *report) (bool, error) {
 	const (
-		keyField           = 1
-		maxRevisionField   = 2
-		limitField         = 3
 		versionsField      = 2
 		revisionField      = 1
 		userIsRevokedField = 8
 	)
-	request := protowire.AppendTag(nil, keyField, protowire.BytesType)
-	request = protowire.AppendString(request, connection.Namespace()+r.key)
-	request = protowire.AppendTag(request, maxRevisionField, protowire.VarintType)
-	request = protowire.AppendVarint(request, uint64(r.writtenAt))
-	request = protowire.AppendTag(request, limitField, protowire.VarintType)
-	request = protowire.AppendVarint(request, 1)
-
-	response, err := connection.Read(ctx, "/folkmootpb.History/Versions", request)
+	response, err := connection.ReadVersion(ctx, r.key, r.writtenAt)
 	if store.IsUnimplemented(err) {
 		return false, nil // etcd records no writers.
 	}
@@ -96,25 +84,9 @@ func isWriterRevoked(ctx context.Context, connection *store.Store, r *report) (b
 
 	isRevoked := false
 	err = eachField(response, versionsField, func(version []byte) error {
-		isSamePut := numberField(version, revisionField) == uint64(r.writtenAt)
-		isRevoked = isSamePut && numberField(version, userIsRevokedField) != 0
+		isSamePut := store.NumberField(version, revisionField) == uint64(r.writtenAt)
+		isRevoked = isSamePut && store.NumberField(version, userIsRevokedField) != 0
 		return nil
 	})
 	return isRevoked, err
-}
-
-// numberField returns an integer or a boolean of a protobuf message; 0 if it is missing.
-func numberField(message []byte, wanted protowire.Number) uint64 {
-	for {
-		number, wireType, length := protowire.ConsumeField(message)
-		if length < 0 {
-			return 0
-		}
-		if number == wanted && wireType == protowire.VarintType {
-			_, _, tagLength := protowire.ConsumeTag(message)
-			value, _ := protowire.ConsumeVarint(message[tagLength:])
-			return value
-		}
-		message = message[length:]
-	}
 }

@@ -208,8 +208,7 @@ func (k *keeper) revokeEarlierLeases() {
 	k.renewals = nil
 
 	for _, lease := range k.earlierLeases {
-		// After a failure, the lease expires by itself.
-		k.store.Cleanup(func(ctx context.Context) { _, _ = k.store.Revoke(ctx, lease) })
+		k.store.Abandon(lease)
 	}
 	k.earlierLeases = nil
 }
@@ -306,6 +305,9 @@ func (k *keeper) deregister(ctx context.Context, cause error) error {
 		removeError := k.remove(ctx, lease, hasLastState)
 		// The revocation also stops a write that is still on its way.
 		_, revokeError := k.store.Revoke(ctx, lease)
+		if revokeError != nil {
+			k.store.Abandon(lease)
+		}
 		firstError = cmp.Or(firstError, removeError, revokeError)
 	}
 	return firstError

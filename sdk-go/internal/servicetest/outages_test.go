@@ -91,11 +91,19 @@ func (f *fixture) registerWithNaming(way *network, index int, ttl time.Duration)
 	f.ok(manager.AddEndpoint(f.ctx, key, endpoints.Endpoint{Addr: "h:1"}, clientv3.WithLease(lease.ID)))
 }
 
+type outageKind string
+
+const (
+	storeStop  outageKind = "stop"
+	storePause outageKind = "pause"
+	partition  outageKind = "partition"
+)
+
 type outage struct {
-	isPartition bool
-	length      time.Duration
-	ttl         time.Duration
-	instances   int
+	kind      outageKind
+	length    time.Duration
+	ttl       time.Duration
+	instances int
 }
 
 func TestC14_ServicesAreRegisteredAfterEachOutage(t *testing.T) {
@@ -109,12 +117,12 @@ func TestC14_ServicesAreRegisteredAfterEachOutage(t *testing.T) {
 
 	// The cases mostly wait, so they run together whatever the number of cores.
 	var cases sync.WaitGroup
-	for name, isPartition := range map[string]bool{"stop": false, "partition": true} {
+	for _, kind := range []outageKind{storeStop, storePause, partition} {
 		for _, length := range lengths {
 			c := plan
-			c.isPartition = isPartition
+			c.kind = kind
 			c.length = length
-			cases.Go(func() { t.Run(fmt.Sprint(name, "-", length), c.run) })
+			cases.Go(func() { t.Run(fmt.Sprint(kind, "-", length), c.run) })
 		}
 	}
 	cases.Wait()
@@ -136,11 +144,16 @@ func (o outage) run(t *testing.T) {
 	}
 	created := f.creations()
 
-	if o.isPartition {
+	switch o.kind {
+	case partition:
 		way.isCut.Store(true)
 		time.Sleep(o.length)
 		way.isCut.Store(false)
-	} else {
+	case storePause:
+		f.store.Pause()
+		time.Sleep(o.length)
+		f.store.Resume()
+	case storeStop:
 		f.store.Stop()
 		time.Sleep(o.length)
 		f.store.Start()
@@ -155,6 +168,10 @@ func (o outage) run(t *testing.T) {
 		isOld := func(instance registry.Instance) bool { return instance.Health != registry.Degraded }
 		return len(slices.DeleteFunc(balancer.Instances(), isOld)) == o.instances
 	})
+	if o.kind != partition {
+		// An outage of the store removes no live instance, not even for a moment.
+		defer func() { f.equal(f.creations(), created) }()
+	}
 	if !isNightly {
 		return
 	}
@@ -165,10 +182,6 @@ func (o outage) run(t *testing.T) {
 	t.Logf("instances=%d registered=%d after=%v registered_with_naming=%d",
 		o.instances, f.count(keyPrefix), recovery, f.count(controlTarget))
 	f.equal(f.count(keyPrefix), o.instances)
-	if !o.isPartition {
-		// An outage of the store removes no live instance, not even for a moment.
-		f.equal(f.creations(), created)
-	}
 }
 
 // creations returns the revisions at which the records were created.

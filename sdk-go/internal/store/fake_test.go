@@ -17,8 +17,10 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/keepalive"
 	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
 	"google.golang.org/grpc/test/bufconn"
 )
 
@@ -69,6 +71,7 @@ type fakeMember struct {
 	delay        atomic.Int64
 	isLeaderless atomic.Bool
 	puts         atomic.Int64
+	clockErrorMs atomic.Int64
 }
 
 const (
@@ -112,7 +115,10 @@ func (c *fakeCluster) put() error {
 
 func (m *fakeMember) start() {
 	const bufferBytes = 32 << 10
-	m.server = grpc.NewServer(grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: time.Second}))
+	m.server = grpc.NewServer(
+		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: time.Second}),
+		grpc.UnknownServiceHandler(m.tellTime),
+	)
 	pb.RegisterKVServer(m.server, m)
 	pb.RegisterLeaseServer(m.server, m)
 	pb.RegisterWatchServer(m.server, m)
@@ -177,6 +183,17 @@ func (m *fakeMember) LeaseGrant(ctx context.Context, request *pb.LeaseGrantReque
 func (m *fakeMember) LeaseRevoke(context.Context, *pb.LeaseRevokeRequest) (*pb.LeaseRevokeResponse, error) {
 	m.cluster.revokes.Add(1)
 	return &pb.LeaseRevokeResponse{}, nil
+}
+
+// tellTime answers the call Versions. The member has none of Folkmoot's other calls.
+func (m *fakeMember) tellTime(_ any, st grpc.ServerStream) error {
+	if method, _ := grpc.MethodFromServerStream(st); method != "/folkmootpb.History/Versions" {
+		return status.Error(codes.Unimplemented, "unknown service")
+	}
+	header := m.header()
+	header.MemberId = uint64(slices.Index(m.cluster.members, m))
+	// Count has the field number and the type of now_ms.
+	return st.SendMsg(&pb.RangeResponse{Header: header, Count: time.Now().UnixMilli() + m.clockErrorMs.Load()})
 }
 
 func serveStream[Request any](m *fakeMember, st grpc.ServerStream, respond func(*Request) any) error {

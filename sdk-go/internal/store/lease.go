@@ -27,7 +27,7 @@ func (s *Store) Grant(ctx context.Context, ttl time.Duration) (clientv3.LeaseID,
 	case CodeOf(err) == AlreadyExists:
 		return clientv3.LeaseID(request.ID), seconds(request.TTL), nil
 	case CodeOf(err) == ClusterReset:
-		s.revokeLater(clientv3.LeaseID(request.ID), ttl)
+		s.Abandon(clientv3.LeaseID(request.ID))
 		return 0, 0, err
 	case err != nil:
 		return 0, 0, err
@@ -45,21 +45,6 @@ func (s *Store) Revoke(ctx context.Context, lease clientv3.LeaseID) (existed boo
 		return false, nil
 	}
 	return err == nil, err
-}
-
-// revokeLater tries to revoke a lease in the background, until it expires by itself.
-func (s *Store) revokeLater(lease clientv3.LeaseID, ttl time.Duration) {
-	s.Cleanup(func(ctx context.Context) {
-		ctx, cancel := context.WithTimeout(ctx, ttl)
-		defer cancel()
-
-		backoff := BackoffWithin(ttl)
-		for {
-			if _, err := s.Revoke(ctx, lease); !IsTransient(err) || backoff.Wait(ctx) != nil {
-				return
-			}
-		}
-	})
 }
 
 // Renew keeps a lease without a session alive, until ctx ends or the store reports that the lease is gone.

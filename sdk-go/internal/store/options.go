@@ -57,6 +57,8 @@ type Options struct {
 	ViewBytesMax   int
 	Logger         *slog.Logger
 	MeterProvider  metric.MeterProvider
+	// WallClock is time.Now, except in tests.
+	WallClock func() time.Time
 
 	resolver    resolver
 	keepExpired time.Duration
@@ -68,6 +70,9 @@ func variable(name string) string { return os.Getenv("FOLKMOOT_" + name) }
 func (o *Options) complete() error {
 	o.Logger = cmp.Or(o.Logger, slog.Default())
 	o.RequestTimeout = cmp.Or(o.RequestTimeout, requestTimeoutDefault)
+	if o.WallClock == nil {
+		o.WallClock = time.Now
+	}
 	if o.resolver == nil {
 		o.resolver = net.DefaultResolver
 	}

@@ -20,9 +20,10 @@ const (
 	ttlMin    = 5 * time.Second
 	ttlMax    = 24 * time.Hour
 	revokeMax = 5 * time.Second
-	// A new session waits for the keepalive that binds it: for this part of its TTL, and at most bindWaitMax.
-	bindWaitDivisor = 10
-	bindWaitMax     = 2 * time.Second
+	// A new session waits for the keepalive that binds it, and for the revocation of earlier leases: each
+	// for this part of its TTL, and at most setupWaitMax.
+	setupWaitDivisor = 10
+	setupWaitMax     = 2 * time.Second
 	// The deadline allows for clock drift: 2% of the TTL, and at least marginMin.
 	marginDivisor = 50
 	marginMin     = 200 * time.Millisecond
@@ -160,7 +161,7 @@ func (s *Store) startSession(ctx context.Context, options SessionOptions) (*Sess
 	session, err := s.grantSession(ctx, options)
 	// Little of the TTL is left if the request has waited through an outage.
 	if err == nil && session.renewed.age() > session.ttl/2 {
-		s.revokeLater(session.lease, session.ttl)
+		s.Abandon(session.lease)
 		session, err = s.grantSession(ctx, options)
 	}
 	if err != nil {
@@ -173,12 +174,16 @@ func (s *Store) startSession(ctx context.Context, options SessionOptions) (*Sess
 		return nil, session.Check()
 	}
 
+	// The store is back, so remove this client's dead keys before the new session meets them. They would fail a TryLock.
+	limit := min(setupWaitMax, session.ttl/setupWaitDivisor)
+	s.flushAbandoned(limit)
+
 	// The lease should be bound before it has keys. After a timeout, a later keepalive binds it.
 	if options.Bind {
 		select {
 		case <-session.answered:
 		case <-session.ctx.Done():
-		case <-time.After(min(bindWaitMax, session.ttl/bindWaitDivisor)):
+		case <-time.After(limit):
 		}
 	}
 	return session, nil
@@ -281,6 +286,11 @@ func (s *Session) end(state SessionState, cause error) {
 
 // acknowledged records the response to a keepalive.
 func (s *Session) acknowledged(sent instant, ttl time.Duration) {
+	// This may be the only trace of a stall that has failed the requests of a child process.
+	if sent.age() >= slowRequest {
+		recordOutage()
+	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	notify(s.answered)
@@ -337,7 +347,7 @@ func (s *Session) lose(reason LostReason) {
 	recordOutage()
 	s.store.Count("folkmoot.session.losses", "", string(reason), 1)
 	if reason != LeaseGone && !s.options.KeepLeaseOnLoss {
-		s.store.revokeLater(s.lease, s.ttl)
+		s.store.Abandon(s.lease)
 	}
 
 	text := lostTexts[reason]
@@ -451,7 +461,7 @@ func (s *Session) stop() (wasOpen bool) {
 	return true
 }
 
-// Close ends the session, and waits up to 5 s for the revocation (S-11). If ctx ends first, that continues in the background.
+// Close ends the session, and waits up to 5 s for the revocation (S-11). If that fails, it continues in the background.
 func (s *Session) Close(ctx context.Context) error {
 	if !s.stop() {
 		return nil
@@ -460,8 +470,8 @@ func (s *Session) Close(ctx context.Context) error {
 	defer cancel()
 
 	_, err := s.store.Revoke(limited, s.lease)
-	if err != nil && ctx.Err() != nil {
-		s.store.revokeLater(s.lease, min(s.ttl, revokeMax))
+	if err != nil {
+		s.store.Abandon(s.lease)
 	}
 	return err
 }

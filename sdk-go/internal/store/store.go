@@ -44,6 +44,8 @@ type Store struct {
 	keeper        keeper
 	hub           watchHub
 	lostResponses atomic.Uint64
+	abandoned     abandonedLeases
+	clockCheck    atomic.Pointer[clockCheck]
 
 	isClosing    atomic.Bool
 	closeOnce    sync.Once
@@ -72,6 +74,7 @@ func New(options Options) (*Store, error) {
 	s.ctx, s.cancel = context.WithCancelCause(context.Background())
 	s.KV = clientv3.NewKVFromKVClient(kvClient{s}, nil)
 	s.outages.logger = options.Logger
+	s.abandoned.flushing = make(chan struct{}, 1)
 	s.login.turn = make(chan struct{}, 1)
 	s.login.token.Store(&token{})
 	s.seen.epoch, s.seen.endEpoch = context.WithCancelCause(s.ctx)

@@ -252,6 +252,50 @@ func TestS4_TheSleepOfTheMachineCounts(t *testing.T) {
 	})
 }
 
+func TestS5_ALeaseThatWasGivenUpIsRevokedAfterAnOutageOfAnyLength(t *testing.T) {
+	for _, length := range []time.Duration{fakeTTL, 3 * fakeTTL, 10 * fakeTTL} {
+		for _, opensSession := range []bool{false, true} {
+			withCluster(t, 1, Options{}, func(t *testing.T, c *fakeCluster) {
+				lost := c.session(false)
+				closed := c.session(false)
+				c.members[0].stop()
+				equal(t, IsOutage(closed.Close(t.Context())), true)
+				time.Sleep(length)
+				fails(t, lost.Check(), SessionLost)
+
+				c.members[0].start()
+				if opensSession {
+					c.session(false)
+				} else {
+					time.Sleep(2 * revocationPauseMax)
+				}
+				equal(t, c.revokes.Load() >= 2, true)
+			})
+		}
+	}
+}
+
+func TestJ8_OneWrongClockIsOutvoted(t *testing.T) {
+	const day = 24 * time.Hour
+	// The error of the client's clock, and those of the members.
+	for _, clocks := range [][]time.Duration{
+		{day, 0}, {11 * time.Second, 0}, {day, 0, 0, 0}, {-day, 0, 0, 0}, {0, day}, {0, day, 0, 0}, {0, -day, 0, 0},
+	} {
+		var step time.Duration
+		options := Options{WallClock: func() time.Time { return time.Now().Add(step) }}
+		withCluster(t, len(clocks)-1, options, func(t *testing.T, c *fakeCluster) {
+			for i, m := range c.members {
+				m.clockErrorMs.Store(clocks[1+i].Milliseconds())
+			}
+			for _, step = range []time.Duration{clocks[0], 0, clocks[0]} {
+				equal(t, c.CheckClock(t.Context(), "k"), nil)
+				// The age of an instant includes real time, which goes on during this test.
+				equal(t, abs(c.NowMs()-time.Now().UnixMilli()) < SkewMaxMs, true)
+			}
+		})
+	}
+}
+
 func TestS11_ACancelledOpeningRevokesItsLeaseBeforeTheClose(t *testing.T) {
 	withCluster(t, 1, Options{}, func(t *testing.T, c *fakeCluster) {
 		open := c.session(false)
