@@ -198,14 +198,10 @@ on_each! {
         support::create_root(&direct).await;
         let (proxies, _client, session) = late_lock(&server, &direct).await;
         direct.auth().enable().await.unwrap();
-        let asked = || proxies.iter().map(Proxy::requests).sum::<u64>();
-        let before = asked();
         for proxy in &proxies {
             proxy.interrupt().await;
         }
-        // About half of these requests are keepalives, which Folkmoot rejects. The others are attempts to remove
-        // orphaned keys from the lock's queue.
-        eventually("attempts", async || (asked() >= before + 6).then_some(())).await;
+        support::watch_retries(&proxies).await;
         server.root().await.auth().disable().await.unwrap();
         let late = format!("m/{:x}", session.lease());
         direct.put_with(Put::new(&late, "").lease(session.lease())).await.unwrap();

@@ -384,11 +384,9 @@ on_each! {
         let balancer = client.registry("prod").balancer("gw", Policy::RoundRobin).await.unwrap();
         anonymous.auth().enable().await.unwrap();
         known.get("k").await.unwrap();
-        // Permissions are checked when a watch starts, so force it to restart. Repeated requests show that the store is
-        // rejecting the watch.
-        let before = proxy.requests();
+        // Permissions are checked when a watch starts, so force it to restart.
         proxy.interrupt().await;
-        eventually("refusals", async || (proxy.requests() >= before + 3).then_some(())).await;
+        support::watch_retries(std::slice::from_ref(&proxy)).await;
         let two = known.registry("prod").register(Instance::new("gw", "h:2").id("two")).open().await.unwrap();
         one.deregister().await.unwrap();
         assert_eq!(balancer.pick().unwrap().addr(), "h:1", "the last known instance");

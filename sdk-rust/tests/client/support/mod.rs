@@ -19,6 +19,17 @@ use tempfile::TempDir;
 /// A generous timeout for events that a test expects to happen.
 pub const HANG_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// Waits until an otherwise idle client has sent a refused watch several times. Its attempts share one stream, so they
+/// show only as bursts of traffic.
+pub async fn watch_retries(proxies: &[Proxy]) {
+    const BURSTS: usize = 8;
+    let carried = || proxies.iter().map(Proxy::carried).sum::<u64>();
+    for _ in 0..BURSTS {
+        let before = carried();
+        eventually("another attempt", async || (carried() > before).then_some(())).await;
+    }
+}
+
 /// Polls until there is a result; panics after [`HANG_TIMEOUT`].
 pub async fn eventually<T>(what: &str, mut look: impl AsyncFnMut() -> Option<T>) -> T {
     let until = Instant::now() + HANG_TIMEOUT;
