@@ -310,9 +310,7 @@ impl Hub {
             chunk.table = Table::new(&chunk.batches, self, scanned.min(TABLE_MATCHES_MAX));
             chunk.table_due = 2 * scanned;
         }
-        let partial = self.streams.get(stream).partial.as_deref();
-        // As in etcd, the response header has the current revision of the store, not that of the last event.
-        let (sub, revision) = partial.map_or((0, self.revision), |partial| (partial.sub, partial.revision));
+        let sub = self.streams.get(stream).partial.as_ref().map_or(0, |partial| partial.sub);
         let selected = self.next_response(at, &mut chunk, Revision { main: next, sub });
         spent += SCAN_COST_BYTES * (chunk.scanned.get() - scanned);
         #[cfg(test)]
@@ -332,11 +330,13 @@ impl Hub {
         spent += set.as_ref().map_or(0, |set| set.wire_bytes());
         match set {
             Some(set) if to.sub > 0 => {
-                self.stop_within_revision(at, &set, to, revision);
+                self.stop_within_revision(at, &set, to);
                 return Ok(spent);
             }
             Some(set) => {
-                self.push_events(at, &set, revision, false);
+                // Clients such as APISIX resume after the header's revision, so it must cover no event that is still to
+                // come. etcd sends its current revision instead.
+                self.push_events(at, &set, to.main - 1, false);
                 if bytes > self.config.piece_bytes
                     && !self.watchers.get(at).fragment
                     && self.has_room_for_large()
@@ -433,19 +433,17 @@ impl Hub {
         Ok(selection)
     }
 
-    /// Handles a cursor whose selected events end at `to`, within a revision. `revision` is for the header.
-    fn stop_within_revision(&mut self, at: WatcherIndex, set: &Arc<EventSet>, to: Revision, revision: i64) {
+    /// Handles a cursor whose selected events end at `to`, within a revision.
+    fn stop_within_revision(&mut self, at: WatcherIndex, set: &Arc<EventSet>, to: Revision) {
         let reference = self.watchers.reference(at);
         let watcher = self.watchers.get_mut(at);
         watcher.next = to.main;
         if watcher.fragment {
             let stream = self.streams.get_mut(watcher.stream);
-            let start = || {
-                Box::new(Partial { watcher: at, sub: 0, revision, frames: Vec::new(), cursors: Vec::new() })
-            };
+            let start = || Box::new(Partial { watcher: at, sub: 0, frames: Vec::new(), cursors: Vec::new() });
             stream.partial.get_or_insert_with(start).sub = to.sub;
             stream.lagging.push_front(reference);
-            self.push_events(at, set, revision, true);
+            self.push_events(at, set, to.main, true);
         } else if !self.has_room_for_large() {
             self.oversized.push_back(reference);
         } else {

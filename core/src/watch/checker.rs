@@ -185,7 +185,8 @@ fn events(watch: &mut Watch, frame: &WatchFrame, store: &Store) -> Result<(), St
     if last > frame.revision || revision_count as i64 > CATCH_UP_REVISIONS {
         return fail("bad span of revisions", watch.cursor);
     }
-    let wanted = watch.wanted(store, last);
+    // A client may resume after the header's revision.
+    let wanted = watch.wanted(store, frame.revision);
     for event in &wanted {
         if !got.iter().any(|(got, _)| got.kv == event.kv && got.kind == event.kind) {
             return fail(&format!("lost revision={} sub={}", event.kv.mod_revision, event.sub), watch.cursor);

@@ -21,7 +21,8 @@ const RESPONSE_OVERHEAD_BYTES: usize = 64;
 pub struct WatchFrame {
     /// Id of the watcher; -1 for rejected creates and for the progress of a whole stream.
     pub watch_id: i64,
-    /// `header.revision`. As in etcd, it is 0 when the watcher is cancelled because of compaction.
+    /// `header.revision`. A response with events completes all revisions up to this one. As in etcd, it is 0 when
+    /// the watcher is cancelled because of compaction.
     pub revision: i64,
     /// Whether this is the response to a create request.
     pub created: bool,

@@ -24,8 +24,6 @@ pub(super) struct Partial {
     pub(super) watcher: WatcherIndex,
     /// Sub revision at which the next fragment starts, within the watcher's next revision.
     pub(super) sub: u32,
-    /// Revision in the header of all fragments.
-    pub(super) revision: i64,
     /// Responses to requests that arrived meanwhile.
     pub(super) frames: Vec<WatchFrame>,
     /// Other cursors whose turn came meanwhile.
