@@ -16,9 +16,10 @@
 //! [`Deadlines::next_wakeup`], it returns each lease at most one [`SLOT_TIME`](super::SLOT_TIME) late. It returns a
 //! lease again only after [`Deadlines::unmark`]. Every lease on the wheel also has a stored deadline.
 //!
-//! This module does not verify that the member still leads. The caller must confirm the member's leadership before it
-//! proposes to revoke expired leases, and the proposal must contain [`Deadlines::term`]; otherwise a leader that was
-//! paused and replaced could revoke leases (etcd issue 15247).
+//! This module does not verify that the member still leads. A proposal to revoke expired leases must contain
+//! [`Deadlines::term`]; otherwise a leader that was paused and replaced could revoke leases (etcd issue 15247).
+//!
+//! All times are those of the caller's lease clock, which stops while the store is stalled.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;

@@ -139,7 +139,7 @@ impl Node {
                 Effect::Compacted(revision) => out.push(Output::Compacted { revision }),
                 Effect::LeaseGranted(id) => {
                     if let Some(lease) = self.machine.leases().get(id) {
-                        self.lessor.deadlines.granted(self.now, id, lease.granted_ttl);
+                        self.lessor.deadlines.granted(self.lease_time(), id, lease.granted_ttl);
                     }
                 }
                 Effect::LeaseCheckpointed(id) => self.checkpointed(id),
@@ -183,7 +183,12 @@ impl Node {
                         && self.raft.term() == term
                         && !self.corruption.detected
                     {
-                        self.lessor.deadlines.promote(self.now, term, self.config.election_timeout());
+                        self.start_lease_clock();
+                        self.lessor.deadlines.promote(
+                            self.lease_time(),
+                            term,
+                            self.config.election_timeout(),
+                        );
                     }
                 }
             }

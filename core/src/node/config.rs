@@ -95,6 +95,11 @@ impl NodeConfig {
         self.request_timeout + Duration::from_millis(500)
     }
 
+    /// Returns the time between two heartbeats.
+    pub fn heartbeat_interval(&self) -> Duration {
+        self.tick * u32::try_from(self.heartbeat_ticks).unwrap_or(u32::MAX)
+    }
+
     /// Returns the shortest election timeout.
     pub fn election_timeout(&self) -> Duration {
         self.tick * u32::try_from(self.election_ticks).unwrap_or(u32::MAX)

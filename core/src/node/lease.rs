@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::lease_binding::{Disconnects, Renewal};
+use super::lease_clock::LeaseClock;
 use super::lease_list::LeaseList;
 use super::lease_requests::{LeaseOperation, LeaseRequests, PendingRequest, Requester};
 use super::message::{LeaseReply, LeaseRequest, Message};
@@ -27,6 +28,7 @@ pub struct Lessor {
     pub requests: LeaseRequests,
     pub list: LeaseList,
     pub deadlines: Deadlines,
+    pub clock: LeaseClock,
     pub disconnects: Disconnects,
     /// Replies for the clients of other members, keyed by member and generation (which increases each time that member
     /// starts).
@@ -35,11 +37,6 @@ pub struct Lessor {
     parked_renewals: BTreeMap<LeaseId, Vec<Requester>>,
     /// Keepalives that wait until the lease's checkpoint is cleared.
     clearing: BTreeMap<LeaseId, Vec<Requester>>,
-    /// Set if this process was paused for longer than an election timeout. Another leader may have been elected
-    /// meanwhile, so this member expires no lease until its leadership is confirmed.
-    pub stalled: bool,
-    /// Whether expiry waits until leadership is confirmed.
-    pub hold_expiry: bool,
 }
 
 impl Node {
@@ -131,7 +128,7 @@ impl Node {
         if self.lessor.disconnects.is_revoking(id, self.machine.applied().index) {
             return self.lessor.parked_renewals.entry(id).or_default().push(requester);
         }
-        match self.lessor.deadlines.renew(self.now, self.machine.leases(), id) {
+        match self.lessor.deadlines.renew(self.lease_time(), self.machine.leases(), id) {
             RenewOutcome::Renewed { ttl, clear_checkpoint } => {
                 self.lessor.deadlines.identify_renewal(id, self.renewal_for(requester).id);
                 // A report may have started a grace while this keepalive waited for its quorum.
@@ -166,7 +163,7 @@ impl Node {
             (Some(_), None) => self.give_up(requester),
             (Some(lease), Some(_)) => {
                 let granted = lease.granted_ttl;
-                let left = self.lessor.deadlines.remaining(self.now, self.machine.leases(), id);
+                let left = self.lessor.deadlines.remaining(self.lease_time(), self.machine.leases(), id);
                 self.reply_to(requester, left.unwrap_or(-1), granted);
             }
         }
@@ -207,7 +204,6 @@ impl Node {
         }
         self.lessor.deadlines.demote();
         self.lessor.disconnects.demote();
-        self.lessor.hold_expiry = false;
         let waiting = std::mem::take(&mut self.lessor.parked_renewals).into_values();
         let clearing = std::mem::take(&mut self.lessor.clearing).into_values();
         for requester in waiting.chain(clearing).flatten() {
@@ -287,29 +283,21 @@ impl Node {
     }
 
     /// Returns whether this member is allowed to expire leases. It must be the leader, its deadlines must be from the
-    /// current term, and no leadership transfer or confirmation can be pending.
+    /// current term, and no leadership transfer can be pending.
     pub(super) fn may_expire(&self) -> bool {
         self.lessor.deadlines.term() == Some(self.raft.term())
             && self.raft.role() == Role::Leader
             && self.raft.transferring_to().is_none()
-            && !self.lessor.hold_expiry
             // An expiry would take a revision that the next store uses again.
             && !self.machine.alarms().list(Some(Alarm::FENCE.kind)).contains(&Alarm::FENCE)
     }
 
-    /// Proposes revoking the expired leases. If this process was paused, first confirms that it is still the leader.
+    /// Proposes revoking the expired leases. The entry can't commit if another leader has been elected meanwhile.
     pub(super) fn expire_leases(&mut self) {
-        let now = self.now;
-        if self.lessor.stalled {
-            self.lessor.stalled = false;
-            if self.lessor.deadlines.term().is_some() {
-                self.reads.push(now, Waiter::Lessor);
-                self.lessor.hold_expiry = true;
-            }
-        }
         if !self.may_expire() {
             return;
         }
+        let now = self.lease_time();
         let due = self.lessor.deadlines.due(now, self.machine.leases(), limits::LEASE_REVOKE_IDS_MAX);
         if due.is_empty() {
             return;
@@ -326,7 +314,7 @@ impl Node {
     /// Replicates the remaining time of long leases, so that the next leader does not grant them their full time
     /// again. Called once a second.
     pub(super) fn checkpoint_leases(&mut self) {
-        let now = self.now;
+        let now = self.lease_time();
         if !self.config.lease_checkpoints || self.lessor.deadlines.term() != Some(self.raft.term()) {
             return;
         }

@@ -229,19 +229,6 @@ impl Node {
         Some(grants.flat_map(|(_, grant)| codec::lease::decode_grant(grant.body)).map(|(id, _)| id).collect())
     }
 
-    /// Returns whether a quorum has responded to the latest heartbeats of this leader.
-    fn quorum_responds(&self) -> bool {
-        let heartbeat = self.config.tick * self.config.heartbeat_ticks as u32;
-        let silence_max = heartbeat * SILENT_AFTER_HEARTBEATS;
-
-        let voters = || self.machine.members().iter().filter(|member| !member.learner);
-        let responding = voters().filter(|voter| {
-            voter.id == self.config.member_id
-                || self.contacts.has_responded_within(voter.id, silence_max, self.now)
-        });
-        responding.count() > voters().count() / 2
-    }
-
     /// Advances the graces, and revokes the leases whose grace is over. Called once per tick.
     pub(super) fn advance_graces(&mut self) {
         for (id, index) in std::mem::take(&mut self.lessor.disconnects.revocations) {
@@ -251,12 +238,13 @@ impl Node {
                 self.lessor.disconnects.revocations.insert(id, index);
             }
         }
-        if !self.may_expire() || self.lessor.stalled {
+        if !self.may_expire() {
             return;
         }
         // The keepalives that other members receive do not reach a leader without a quorum. Its revocation would wait
         // in the log, and be committed when the quorum returns.
-        if !self.quorum_responds() && !mutant!("a_grace_ends_without_a_quorum") {
+        let silence_max = SILENT_AFTER_HEARTBEATS * self.config.heartbeat_interval();
+        if !self.quorum_responded_within(silence_max) && !mutant!("a_grace_ends_without_a_quorum") {
             return;
         }
 

@@ -26,6 +26,7 @@ mod io;
 mod leading;
 mod lease;
 mod lease_binding;
+mod lease_clock;
 mod lease_list;
 mod lease_requests;
 mod membership;
@@ -279,8 +280,9 @@ impl Node {
         if self.raft.has_more() || self.lessor.list.has_work() {
             return now;
         }
+        let Lessor { deadlines, clock, .. } = &self.lessor;
         let expiry = match self.may_expire() {
-            true => self.lessor.deadlines.next_wakeup(now),
+            true => deadlines.next_wakeup(clock.at(now)).and_then(|due| clock.real_time_of(due)),
             false => None,
         };
         [expiry, self.reads.retry_at(), self.resume_at(now), self.failover.next_wakeup(now)]
@@ -428,7 +430,6 @@ impl Node {
         // paused start an election against a healthy leader.
         if !first {
             self.lessor.disconnects.ticked(self.next_tick, self.now);
-            self.lessor.stalled |= self.now.since(self.next_tick) > self.config.election_timeout();
             // An observer (a permanent learner that serves clients) must not use the ordinary tick: `raft` never times
             // out a learner's leader, so the observer's clients would keep waiting for a leader that is gone.
             let me = self.machine.members().get(self.config.member_id);
@@ -439,6 +440,7 @@ impl Node {
             }
         }
         self.next_tick = self.now.after(self.config.tick);
+        self.tick_lease_clock();
         self.step_down_if_unfit();
         self.follow_transfer();
         self.give_up_on_requests();

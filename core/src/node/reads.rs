@@ -34,8 +34,6 @@ pub enum Waiter {
         /// Granted seconds.
         granted_ttl: i64,
     },
-    /// Lease expiry, suspended until leadership is confirmed because this process paused for an election timeout.
-    Lessor,
 }
 
 struct Round {
@@ -130,7 +128,7 @@ impl Reads {
                     false
                 }
                 Waiter::LeaseReply { .. } => false,
-                Waiter::Renew(..) | Waiter::TimeToLive(..) | Waiter::Lessor => true,
+                Waiter::Renew(..) | Waiter::TimeToLive(..) => true,
             });
         }
         self.confirmed.retain(|_, waiters| !waiters.is_empty());
@@ -161,7 +159,6 @@ impl Node {
                 Waiter::LeaseReply { request, ttl, granted_ttl } => {
                     self.reply_to_lease_request(request, ttl, granted_ttl);
                 }
-                Waiter::Lessor => self.lessor.hold_expiry = false,
             }
         }
     }
@@ -237,7 +234,7 @@ mod tests {
         reads.start(Instant64(0), |_| true);
         reads.confirm(ReadRound(1), LogIndex(9));
         reads.push(Instant64(5), Waiter::Read(Slot(2)));
-        reads.push(Instant64(0), Waiter::Lessor);
+        reads.push(Instant64(0), Waiter::Renew(Requester::Local(1), LeaseId::from_wire(1).unwrap()));
         assert_eq!(reads.expire(Instant64(9), longest), vec![]);
         assert_eq!(reads.expire(Instant64(10), longest), vec![Slot(1)]);
         assert_eq!(reads.expire(Instant64(15), longest), vec![Slot(2)]);

@@ -9,8 +9,8 @@ const NANOS_PER_SECOND: u64 = 1_000_000_000;
 /// Furthest deadline that [`to_instant`] returns.
 const AHEAD_MAX: Duration = Duration::from_secs(3600);
 
-/// Returns the time since the machine started, including suspend: a lease must not live longer because
-/// the machine was suspended.
+/// Returns the time since the machine started, including suspend: what the core knew before a suspend must not look
+/// recent after it. The core itself decides which time counts against a lease.
 pub fn now() -> Instant64 {
     let now = clock_gettime(crate::os::BOOT_CLOCK);
     let seconds = u64::try_from(now.tv_sec).expect("time since boot is positive");

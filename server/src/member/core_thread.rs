@@ -32,6 +32,8 @@ use crate::member::watch::HubHandle;
 const INPUTS_PER_ITERATION_MAX: usize = 4096;
 /// Shortest time between two log lines about unusable peer messages: a faulty peer may send many.
 const REFUSED_LOG_PAUSE: Duration = Duration::from_secs(10);
+/// Shortest extension of the leases that is worth a log line.
+const LOGGED_EXTENSION_MIN: Duration = Duration::from_secs(1);
 
 /// Replies for the requests of one runtime.
 type Replies = Vec<(Slot, Result<Reply, Error>)>;
@@ -106,6 +108,7 @@ impl CoreThread {
                     log_role_change(self.member_id, change);
                 }
                 self.log_refused();
+                self.log_lease_extension();
                 self.explain_unhealthy();
 
                 if let Err(fatal) = self.carry_out(&mut outputs, &mut replies) {
@@ -194,6 +197,17 @@ impl CoreThread {
         if self.refused_logged.is_none_or(|at| at.elapsed() >= REFUSED_LOG_PAUSE) {
             self.refused_logged = Some(Instant::now());
             tracing::warn!(%from, %error, "dropped an invalid peer message");
+        }
+    }
+
+    /// Explains why the leases of dead clients expire late.
+    fn log_lease_extension(&mut self) {
+        let extension = self.node.take_lease_extension();
+        if extension >= LOGGED_EXTENSION_MIN {
+            tracing::warn!(
+                ?extension,
+                "extended all leases because the store was stalled; check for a paused machine, a CPU limit or a slow disk"
+            );
         }
     }
 

@@ -1,4 +1,4 @@
-//! Checks bound leases (S-13 and S-14 of `docs/recipes.md`, decision 44).
+//! Checks bound leases (S-13 and S-14 of `docs/recipes.md`, decision 44), and that stalls do not use up a TTL (S-16).
 //!
 //! A lease that ends before its TTL, and that no client has revoked, needs a closed connection that justifies the end.
 //! [`Check::objection`] lists the reasons why a close does not. Most of them hold under all faults. The last one is the
@@ -24,6 +24,8 @@ const GRACE: Nanos = SEC;
 pub const HURRY_FOR: Nanos = 6 * SEC;
 /// Largest number of simultaneous closes that end leases.
 const CLOSES_MAX: usize = 8;
+/// Part of a stall that may count against a lease.
+const STALL_UNNOTICED: Nanos = 600 * MS;
 
 /// Time between two ticks of a member.
 const TICK: Nanos = 100 * MS;
@@ -85,6 +87,8 @@ pub struct BoundLeases {
     pub troubled: Vec<Nanos>,
     /// Samples in which the network lost or delayed messages.
     pub network_troubled: Vec<Nanos>,
+    /// Periods in which a majority was paused. They do not overlap.
+    stalls: Vec<Range<Nanos>>,
     applied: LogIndex,
     living: BTreeMap<LeaseId, Lifetime>,
     ended: Vec<Lifetime>,
@@ -122,6 +126,21 @@ impl BoundLeases {
             }
             life.has_foreign_key = lease.keys().iter().any(|key| key.starts_with(FOREIGN_KEYS.as_bytes()));
         }
+    }
+
+    /// Records that a majority is paused from now on.
+    pub fn record_stall(&mut self, stall: Range<Nanos>) {
+        let start = self.stalls.last().map_or(0, |last| last.end).max(stall.start);
+        if start < stall.end {
+            self.stalls.push(start..stall.end);
+        }
+    }
+
+    /// Returns the part of the period that must not count against a lease.
+    fn stalled_in(&self, period: Range<Nanos>) -> Nanos {
+        let overlap =
+            |stall: &Range<Nanos>| stall.end.min(period.end).saturating_sub(stall.start.max(period.start));
+        self.stalls.iter().map(|stall| overlap(stall).saturating_sub(STALL_UNNOTICED)).sum()
     }
 
     /// Checks all leases of a run that ended at `now`, and counts the situations that it has met.
@@ -242,7 +261,8 @@ impl<'a> Check<'a> {
         self.count_survivals(met);
         let Some(end) = self.life.ended else { return Ok(()) };
         let renewed = self.renewals.iter().map(|renewal| renewal.start).fold(self.life.granted, Nanos::max);
-        if end >= renewed + on_a_fast_clock(self.life.ttl) || self.may_be_revoked_at(end) {
+        let deadline = renewed + on_a_fast_clock(self.life.ttl) + self.run.stalled_in(renewed..end);
+        if end >= deadline || self.may_be_revoked_at(end) {
             return Ok(());
         }
 

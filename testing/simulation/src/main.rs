@@ -73,7 +73,7 @@ struct SeedArgs {
     #[arg(long)]
     seed: Option<u64>,
     /// Load and faults: default, quick, hostile, leases, small, operators, users, observers, volumes, pieces, auto,
-    /// locks, failover, evidence, bound or calm
+    /// locks, failover, evidence, bound, stalls or calm
     #[arg(long, default_value = "default", value_parser = parse_profile)]
     profile: Profile,
     /// Kinds of fault to leave out, separated by commas

@@ -47,6 +47,7 @@ const GENERAL: &[Mutant] = mutants! {
     "forwards_are_not_bound_to_a_term": "a later leader proposes a forwarded command again, and it takes effect twice";
     "retry_before_the_term_is_settled": "a command in flight is sent again while the first attempt can still succeed (jetcd, etcd #14092)";
     "keepalives_need_no_quorum": "a deposed leader acknowledges keepalives (etcd #15247 family)";
+    COUNTED_STALL: "leases expire while their keepalives wait in the sockets of a paused store (milvus #50156)";
     "deadlines_outlive_the_leadership": "a member that leads again uses the lease deadlines of its earlier leadership";
     "a_deposed_leader_revokes_leases": "the next leader applies a deposed leader's proposal to revoke leases (etcd #15247)";
     "a_restarted_member_counts_as_down": "a voter that has just restarted is removed as if it were down, while another one is down: the quorum is lost";
@@ -91,6 +92,9 @@ const GENERAL: &[Mutant] = mutants! {
     "auth_changes_do_not_move_the_applied_index": "after a crash, changes of users and permissions are applied twice on one member (etcd #11651)";
     "a_dropped_snapshot_is_sent": "a deposed leader sends a snapshot that it has deleted (found by seed 351954)";
 };
+
+/// The mutant that needs [`Profile::Stalls`].
+const COUNTED_STALL: &str = "a_stall_counts_against_leases";
 
 /// The mutants of the core that need [`Profile::Bound`].
 const OF_BOUND_LEASES: &[Mutant] = mutants! {
@@ -220,6 +224,7 @@ pub fn run(names: &[String], start: u64, budget: u64, jobs: usize, print: &dyn F
             | "a_follower_has_only_one_turn"
             | "reads_stall_after_a_failover" => &[Profile::Failover],
             IGNORED_LIMITS | OVERTAKING_READER => &[Profile::Locks],
+            COUNTED_STALL => &[Profile::Stalls],
             name if OF_BOUND_LEASES.iter().chain(OF_THE_KEEPER).any(|bound| bound.name == name) => {
                 &[Profile::Bound]
             }

@@ -47,13 +47,15 @@ pub enum Profile {
     /// Clients with bound leases, whose connections break and who die, under pauses, elections and slow links. Every
     /// fourth seed has authentication, and another fourth has many clients behind a proxy that dies.
     Bound,
+    /// Many leases, and pauses of a majority or of all members, which must not count against them.
+    Stalls,
     /// No faults: measures speed, and shows that the checkers report nothing on a healthy cluster.
     Calm,
 }
 
 impl Profile {
     /// All names, as [`Self::parse`] accepts them.
-    pub const NAMES: [&'static str; 16] = [
+    pub const NAMES: [&'static str; 17] = [
         "default",
         "quick",
         "hostile",
@@ -69,6 +71,7 @@ impl Profile {
         "failover",
         "evidence",
         "bound",
+        "stalls",
         "calm",
     ];
 
@@ -90,6 +93,7 @@ impl Profile {
             "failover" => Self::Failover,
             "evidence" => Self::Evidence,
             "bound" => Self::Bound,
+            "stalls" => Self::Stalls,
             "calm" => Self::Calm,
             _ => return None,
         })
@@ -113,6 +117,7 @@ impl Profile {
             Self::Failover => "failover",
             Self::Evidence => "evidence",
             Self::Bound => "bound",
+            Self::Stalls => "stalls",
             Self::Calm => "calm",
         }
     }
@@ -233,7 +238,7 @@ impl Plan {
         };
         let members = match profile {
             Profile::Small => *random.pick(&[1, 1, 1, 1, 2]),
-            Profile::Observers | Profile::Volumes => *random.pick(&[1, 3, 3]),
+            Profile::Observers | Profile::Volumes | Profile::Stalls => *random.pick(&[1, 3, 3]),
             Profile::Failover => *random.pick(&[3, 5]),
             _ => *random.pick(&[3, 3, 3, 3, 5]),
         };
@@ -314,7 +319,7 @@ impl Plan {
         if profile == Profile::Evidence {
             plan.lease_clients = 6;
         }
-        if profile == Profile::Leases {
+        if matches!(profile, Profile::Leases | Profile::Stalls) {
             plan.lease_clients = 10;
             plan.kv_clients = 3;
         }
@@ -388,6 +393,11 @@ impl Plan {
         self.enabled.extend(frequent);
     }
 
+    /// Returns whether [`crate::bound_leases`] checks when each lease ends.
+    pub fn lifetimes_are_checked(&self) -> bool {
+        self.bound_clients > 0 || self.enabled.contains(&FaultKind::PauseMajority)
+    }
+
     /// Returns the number of clients of each kind, in the order in which they are numbered.
     pub fn clients(&self) -> [usize; 6] {
         [
@@ -434,6 +444,7 @@ fn draw_enabled(random: &mut Random, profile: Profile) -> BTreeSet<FaultKind> {
                 | FaultKind::BrokenLinks
                 | FaultKind::ProxyDown
                 | FaultKind::SlowFollower
+                | FaultKind::PauseMajority
         )
     });
     match profile {
@@ -483,6 +494,11 @@ fn draw_enabled(random: &mut Random, profile: Profile) -> BTreeSet<FaultKind> {
                 let network = [ClientCut, Delay, IsolateLeader, Loss, OneWay, Partition, Reorder, SlowLink];
                 kinds.extend(network.into_iter().filter(|_| random.one_in(2)));
             }
+        }
+        Profile::Stalls => {
+            use FaultKind::{MoveLeader, Pause, PauseMajority, Sluggish, StuckSync};
+            kinds = vec![PauseMajority];
+            kinds.extend([MoveLeader, Pause, Sluggish, StuckSync].into_iter().filter(|_| random.one_in(3)));
         }
         Profile::Hostile => {}
         Profile::Leases => {

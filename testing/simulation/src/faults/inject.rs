@@ -9,7 +9,7 @@ use super::FaultKind;
 use crate::network::{HostIndex, NetFault};
 use crate::random::Random;
 use crate::sometimes::Situation;
-use crate::time::{MS, SEC, seconds};
+use crate::time::{MS, Nanos, SEC, seconds};
 use crate::world::{ADMINISTRATOR, Admin, SimEvent, Stop, World};
 
 impl World {
@@ -30,6 +30,21 @@ impl World {
         self.inject(at, episode.kind, &mut random, episode.lasts);
         self.sample();
         self.queue.push(self.now + episode.lasts, SimEvent::End(at));
+    }
+
+    fn pause(&mut self, victim: HostIndex, lasts: Nanos) {
+        if self.hosts[victim].leads() {
+            self.met(Situation::LeaderPaused);
+        }
+        self.met(Situation::Paused);
+        let id = self.hosts[victim].id;
+        self.note(|| format!("member {id} is paused"));
+        // Events that fall due during a pause are postponed to its end, so the pause must not outlast the fault
+        // phase.
+        let until = (self.now + lasts).min(self.plan.fault_time);
+        self.record_pause(victim, until);
+        let host = &mut self.hosts[victim];
+        host.paused_until = host.paused_until.max(until);
     }
 
     fn one(&self, random: &mut Random) -> HostIndex {
@@ -154,18 +169,15 @@ impl World {
             }
             FaultKind::Pause => {
                 let victim = self.one(random);
-                if self.hosts[victim].leads() {
-                    self.met(Situation::LeaderPaused);
+                self.pause(victim, lasts);
+            }
+            FaultKind::PauseMajority => {
+                let first = self.one(random);
+                let victims = random.between(count as u64 / 2 + 1, count as u64) as usize;
+                for victim in first..first + victims {
+                    self.pause(victim % count, lasts);
                 }
-                self.met(Situation::Paused);
-                let id = self.hosts[victim].id;
-                self.note(|| format!("member {id} is paused"));
-                // Events that fall due during a pause are postponed to its end, so the pause must not outlast the fault
-                // phase.
-                let until = (self.now + lasts).min(self.plan.fault_time);
-                self.record_pause(victim, until);
-                let host = &mut self.hosts[victim];
-                host.paused_until = host.paused_until.max(until);
+                self.bound.record_stall(self.now..(self.now + lasts).min(self.plan.fault_time));
             }
             FaultKind::Sluggish => {
                 let victim = self.one(random);

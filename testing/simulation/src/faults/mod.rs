@@ -110,6 +110,7 @@ kinds! {
     BrokenLinks: Network, "broken-links";
     ProxyDown: Network, "proxy-down";
     SlowFollower: Network, "slow-follower";
+    PauseMajority: Process, "pause-majority";
 }
 
 /// One planned fault.
@@ -180,6 +181,7 @@ fn duration(random: &mut Random, kind: FaultKind) -> Nanos {
     match kind.class() {
         Class::Network => random.spread(200 * MS, 12 * SEC),
         Class::Process if kind == FaultKind::Pause => random.spread(10 * MS, 20 * SEC),
+        Class::Process if kind == FaultKind::PauseMajority => random.spread(500 * MS, 20 * SEC),
         Class::Process => random.spread(10 * MS, 10 * SEC),
         Class::Disk => random.spread(500 * MS, 15 * SEC),
         Class::Clock => random.spread(SEC, 20 * SEC),

@@ -374,7 +374,7 @@ impl World {
         let state = (running.node.applied_index(), running.node.chain_hash().1);
         if running.previous.state != state {
             running.previous.state = state;
-            if self.plan.bound_clients > 0 {
+            if self.plan.lifetimes_are_checked() {
                 self.bound.applied(self.now, state.0, running.node.leases());
             }
             let corrupted = &mut self.hosts[at].corrupted;
