@@ -1,6 +1,6 @@
 # Rules for the example systems. The Makefile at the root includes this file.
 
-.PHONY: spring-dev examples-dev
+.PHONY: spring-dev go-examples examples-dev
 
 ##@ Examples
 
@@ -15,10 +15,12 @@ $(SPRING)/backend.jar: $(STARTER_JAR) $(wildcard $(LIBRARY)) $(shell find exampl
 
 spring-dev: jvm-dev $(SPRING)/backend.jar
 
-# ALL_LANGUAGES=1 adds the participants in Java and Ruby.
-examples-dev: setup-go tools python-dev node-dev $(if $(filter 1,$(ALL_LANGUAGES)),spring-dev ruby-dev)
+go-examples: setup-go
 	$(WITHOUT_CGO) go build -C sdk-go -o $(GO_BIN)/example-backend ../examples/gateway/backend.go
 	$(WITHOUT_CGO) go build -C sdk-go -o $(GO_BIN)/example-replica ../examples/leader-election/replica.go
+
+# ALL_LANGUAGES=1 adds the participants in Java and Ruby.
+examples-dev: go-examples tools python-dev node-dev $(if $(filter 1,$(ALL_LANGUAGES)),spring-dev ruby-dev)
 	mkdir -p examples/node_modules
 	ln -sfn ../../sdk-node examples/node_modules/folkmoot
 	ln -sfn ../../sdk-node/node_modules/fastify examples/node_modules/fastify

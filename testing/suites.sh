@@ -107,6 +107,11 @@ chaos() {
   done
 }
 
+stalls() {
+  with_binary python3 testing/faults/stalls.py --go-backend "$GO_BIN/example-backend" --start "$START" \
+    --stalls "$STALLS" --jobs "$JOBS" "$@"
+}
+
 # Prints the command of a language's actor for the conformance scenarios.
 actor() {
   case $1 in
