@@ -59,6 +59,12 @@ signal() {
   kill "-$1" "$member" || fail 'member has exited'
 }
 
+pause() {
+  signal STOP || return
+  # The signal takes a moment to stop all threads, which could still answer a request. Only Linux shows that here.
+  while grep -qs '^State:.[RSD]' "/proc/$member"/task/*/status; do sleep 0.01; done
+}
+
 # Runs a client command, and sets `output`.
 client() {
   [ -n "$member" ] || fail 'store is stopped, start it first' || return
@@ -89,7 +95,7 @@ while IFS= read -r request; do
   case $request in
     start) start ;;
     stop) stop ;;
-    pause) signal STOP ;;
+    pause) pause ;;
     resume) signal CONT ;;
     'revoke '*) revoke "${request#* }" ;;
     'lose '*) lose "${request#* }" ;;
