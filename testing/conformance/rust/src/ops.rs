@@ -52,7 +52,7 @@ enum Resource {
     Balancer(reg::Balancer),
     Watch(AsyncMutex<Watcher>),
     Observer(AsyncMutex<Observer>),
-    Subscription(AsyncMutex<reg::Subscription>),
+    Subscription(Box<AsyncMutex<reg::Subscription>>),
     Config(AsyncMutex<ConfigWatch<show::Settings>>),
     States(AsyncMutex<folkmoot_client::session::StateWatch>),
 }
@@ -526,9 +526,11 @@ async fn open(actor: &Actor, op: &str, a: Args<'_>) -> OpResult<Option<Resource>
             Resource::Registration(register.open().await?.into())
         }
         "registry.subscribe" => {
-            Resource::Subscription(registry()?.subscribe(a.text("service")).await?.into())
+            Resource::Subscription(Box::new(registry()?.subscribe(a.text("service")).await?.into()))
         }
-        "registry.subscribe_all" => Resource::Subscription(registry()?.subscribe_all().await?.into()),
+        "registry.subscribe_all" => {
+            Resource::Subscription(Box::new(registry()?.subscribe_all().await?.into()))
+        }
         "registry.balancer" => {
             let policy = match a.text("policy") {
                 "weighted_random" => reg::Policy::WeightedRandom,
