@@ -1,8 +1,8 @@
 //! Hashes and verifies passwords with bcrypt, using a few threads and a bounded queue.
 //!
 //! Verified passwords are cached in memory as keyed hashes, because a whole fleet of clients logs in again when a
-//! member restarts. A wrong password always costs a full bcrypt hash. After a few failures, logins for that user from
-//! that address are temporarily blocked.
+//! member restarts. Each new wrong password costs a full bcrypt hash. After a few of them, logins for that user from
+//! that address are temporarily blocked. A repeated one is not a guess, but a client whose password file is late.
 
 use std::collections::{HashMap, HashSet};
 use std::fmt;
@@ -21,7 +21,7 @@ use super::login_queue::{LoginQueue, too_many};
 use crate::config::ClientLimits;
 use crate::limits::{Limit, network_of};
 
-/// Capacity of the cache of verified passwords.
+/// Capacity of the caches of right and of wrong passwords.
 const KNOWN_MAX: usize = 50_000;
 /// Failed logins from one address, across all user names, are limited to `--max-login-failures` times this factor.
 const ADDRESS_FACTOR: usize = 10;
@@ -65,9 +65,10 @@ impl fmt::Debug for Secret {
 pub struct Passwords {
     cost: u32,
     queue: LoginQueue,
-    /// Random key for the password fingerprints in [`Self::known`].
+    /// Random key for the password fingerprints in [`Self::known`] and [`Self::refused`].
     key: [u8; 32],
-    known: Arc<Mutex<HashSet<VerifiedPassword>>>,
+    known: Arc<Mutex<HashSet<CheckedPassword>>>,
+    refused: Arc<Mutex<HashSet<CheckedPassword>>>,
     failures: Arc<Failures>,
     failures_max: usize,
 }
@@ -87,6 +88,7 @@ impl Passwords {
             queue: LoginQueue::new(threads, limits.pending_logins),
             key: rand::random(),
             known: Arc::default(),
+            refused: Arc::default(),
             failures: Arc::default(),
             failures_max: limits.login_failures,
         }
@@ -120,15 +122,16 @@ impl Passwords {
         address: Option<IpAddr>,
     ) -> Result<(), Error> {
         let source = Source { address, user: Some(user.to_owned()) };
-        let fingerprint = hash.map(|hash| self.fingerprint(user, password, hash));
+        let fingerprint = self.fingerprint(user, password, hash.unwrap_or(&PasswordHash::default()));
+        let attempt = (fingerprint, SentFrom::Address(address));
         let of_user = self.failures.of(&source);
         let of_address = self.failures.of(&all_users_of(address));
 
         // A password that was verified from this address passes without a hash, even while logins are blocked. Cache
         // misses are limited too, or an attacker could guess at the speed of the cache.
-        if let Some(fingerprint) = fingerprint {
+        if hash.is_some() {
             let may_look_up = of_user.lookups < self.failures_max * KNOWN_FACTOR;
-            if may_look_up && self.known.lock().contains(&(fingerprint, SentFrom::Address(address))) {
+            if may_look_up && self.known.lock().contains(&attempt) {
                 return Ok(());
             }
             self.failures.update(source.clone(), |counts| counts.lookups += 1);
@@ -136,6 +139,9 @@ impl Passwords {
 
         if of_user.wrong >= self.failures_max || of_address.wrong >= self.failures_max * ADDRESS_FACTOR {
             return Err(too_many(Limit::LoginFailures));
+        }
+        if self.refused.lock().contains(&attempt) {
+            return Err(Error::AuthFailed);
         }
 
         // As in etcd, a hash that cannot be read matches no password.
@@ -145,25 +151,26 @@ impl Passwords {
         let cost = self.cost;
         let failures = Arc::clone(&self.failures);
         let known = Arc::clone(&self.known);
+        let refused = Arc::clone(&self.refused);
         let check = move || {
             // A password that was verified from another address needs no hash either.
-            let is_known = fingerprint
-                .is_some_and(|fingerprint| known.lock().contains(&(fingerprint, SentFrom::Anywhere)));
+            let is_known = known.lock().contains(&(fingerprint, SentFrom::Anywhere));
             let verify = move || matches_hash(&password, hash.as_deref(), cost);
             // Each increment of `cost` doubles the number of rounds.
             let idle_timeout = Duration::from_micros(IDLE_ROUND_MICROS << cost);
             let is_right = is_known || preferably_when_idle(idle_timeout, verify);
 
             // Record the result on this thread, so that the attempt counts even if the client cancels its call.
-            failures.add(source, is_right);
-            // A wrong password fails here, and so does an unknown user, which has no fingerprint.
-            let fingerprint = fingerprint.filter(|_| is_right).ok_or(Error::AuthFailed)?;
-
-            let mut known = known.lock();
-            if known.len() >= KNOWN_MAX {
-                known.clear();
+            if !is_right {
+                if remember(&refused, attempt) {
+                    failures.add(source);
+                }
+                return Err(Error::AuthFailed);
             }
-            known.extend([(fingerprint, SentFrom::Anywhere), (fingerprint, SentFrom::Address(address))]);
+
+            failures.clear(&source);
+            remember(&known, (fingerprint, SentFrom::Anywhere));
+            remember(&known, attempt);
             Ok(())
         };
         self.queue.run(check).await?
@@ -180,6 +187,15 @@ impl Passwords {
         }
         digest.finalize().into()
     }
+}
+
+/// Adds a password to a cache, and returns whether it is new.
+fn remember(cache: &Mutex<HashSet<CheckedPassword>>, password: CheckedPassword) -> bool {
+    let mut cache = cache.lock();
+    if cache.len() >= KNOWN_MAX {
+        cache.clear();
+    }
+    cache.insert(password)
 }
 
 /// Verifies a password with bcrypt. Without a hash, it fails in the same time as the check for a user that exists.
@@ -199,8 +215,8 @@ struct Source {
     user: Option<String>,
 }
 
-/// Fingerprint of a correct password, and the origin of the login that has sent it.
-type VerifiedPassword = ([u8; 32], SentFrom);
+/// Fingerprint of a checked password, and the origin of the login that has sent it.
+type CheckedPassword = ([u8; 32], SentFrom);
 
 #[derive(PartialEq, Eq, Hash)]
 enum SentFrom {
@@ -235,12 +251,13 @@ impl Failures {
         }
     }
 
-    /// Records a login attempt. A wrong password adds to the failure counts; a correct one clears those of `source`.
-    fn add(&self, source: Source, is_right: bool) {
-        if is_right {
-            self.0.lock().remove(&source);
-            return;
-        }
+    /// Forgets the failures of a source that has logged in.
+    fn clear(&self, source: &Source) {
+        self.0.lock().remove(source);
+    }
+
+    /// Counts a wrong password.
+    fn add(&self, source: Source) {
         for source in [all_users_of(source.address), source] {
             self.update(source, |counts| counts.wrong += 1);
         }
@@ -299,18 +316,18 @@ mod tests {
     async fn a_throttled_user_can_log_in_only_from_a_known_address() {
         let passwords = Passwords::new(4, &ClientLimits::default());
         let hash = PasswordHash(passwords.hash(secret("right")).await.unwrap().into());
-        let check = async |password, address: u8| {
+        let check = async |password: &str, address: u8| {
             let address = Some(IpAddr::from([10, 0, 0, address]));
             passwords.check("ann", &secret(password), Some(&hash), address).await
         };
         assert_eq!(check("right", 1).await, Ok(()));
-        for _ in 0..FAILURES_PER_USER_MAX {
-            assert_eq!(check("wrong", 1).await, Err(Error::AuthFailed));
+        for guess in 0..FAILURES_PER_USER_MAX {
+            assert_eq!(check(&guess.to_string(), 1).await, Err(Error::AuthFailed));
         }
         assert_eq!(check("wrong", 1).await, Err(Error::TooManyRequests));
         assert_eq!(check("right", 1).await, Ok(()), "this address logged in before");
-        for _ in 0..FAILURES_PER_USER_MAX {
-            assert_eq!(check("wrong", 2).await, Err(Error::AuthFailed), "another address");
+        for guess in 0..FAILURES_PER_USER_MAX {
+            assert_eq!(check(&guess.to_string(), 2).await, Err(Error::AuthFailed), "another address");
         }
         assert_eq!(
             check("right", 2).await,
@@ -325,6 +342,22 @@ mod tests {
             Err(Error::TooManyRequests),
             "a known address is eventually throttled, too"
         );
+    }
+
+    #[tokio::test]
+    async fn clients_that_repeat_one_wrong_password_block_nobody() {
+        let passwords = Passwords::new(4, &ClientLimits::default());
+        let old = PasswordHash(passwords.hash(secret("old")).await.unwrap().into());
+        let new = PasswordHash(passwords.hash(secret("new")).await.unwrap().into());
+        let check = async |password, hash| passwords.check("ann", &secret(password), hash, None).await;
+
+        for _ in 0..FAILURES_PER_ADDRESS_MAX {
+            assert_eq!(check("new", Some(&old)).await, Err(Error::AuthFailed), "the file is early");
+            assert_eq!(check("new", None).await, Err(Error::AuthFailed), "the user is deleted");
+            assert_eq!(check("old", Some(&new)).await, Err(Error::AuthFailed), "the file is late");
+        }
+
+        assert_eq!(check("new", Some(&new)).await, Ok(()));
     }
 
     #[tokio::test]

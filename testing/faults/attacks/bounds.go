@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"crypto/rand"
 	"crypto/tls"
 	"fmt"
 	"io"
@@ -224,7 +225,7 @@ func logins(endpoint string) {
 	defer cancel()
 	var running sync.WaitGroup
 	for tick := time.NewTicker(time.Second / loginsPerSecond); ctx.Err() == nil; <-tick.C {
-		running.Go(func() { client.Authenticate(ctx, "admin", "wrong") })
+		running.Go(func() { client.Authenticate(ctx, "admin", rand.Text()) })
 	}
 	running.Wait()
 }
