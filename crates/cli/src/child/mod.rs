@@ -14,6 +14,7 @@ use std::io::{self, IsTerminal as _};
 use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::process::ExitStatusExt as _;
 use std::path::Path;
+use std::pin::pin;
 use std::process::{ExitStatus, Stdio};
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -28,18 +29,20 @@ use tokio::time::{sleep, timeout};
 
 pub use self::credentials::CredentialArgs;
 use self::terminal::Terminal;
-use self::tree::ProcessTree;
+use self::tree::{Adoption, ProcessTree};
 use self::watchdog::{Launch, Report, Watchdog};
 use crate::client::ConnectOptions;
 use crate::conventions::conventions;
 use crate::failure::{EXIT_FAILURE, Failure, Result};
 use crate::named_contexts::NAME_VARIABLE;
-use crate::os;
 use crate::output::note;
+use crate::signals::StopRequests;
 use crate::values::duration;
 
 /// Interval for checking the processes of a command that is being stopped, whose changes the system does not report.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// A process that still runs this long after SIGKILL belongs to another user, or is stuck in the kernel.
+const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 /// A shell adds the number of the signal that has ended a command to this exit code.
 const EXIT_BY_SIGNAL: i32 = 128;
 /// A command receives SIGTERM at most this fraction of the TTL before its session would expire.
@@ -102,6 +105,8 @@ pub struct Running {
     status: Option<ExitStatus>,
     /// Whether the watchdog still has children to report on.
     expects_reports: bool,
+    /// Whether a process has outlasted [`KILL_TIMEOUT`].
+    has_survivors: bool,
 }
 
 impl Running {
@@ -183,9 +188,12 @@ impl Running {
         }
         launch.added_variables.extend(variables.into_iter().map(|(name, value)| (name.into(), value.into())));
 
-        let (watchdog, tree) = Watchdog::start(&launch, stdin, held).map_err(failed)?;
+        let adoption = held.is_some().then(Adoption::prepare);
+        let (watchdog, mut tree) = Watchdog::start(&launch, stdin, held).map_err(failed)?;
+        tree.adoption = adoption;
+
         let terminal = Terminal::open(tree.group);
-        Ok(Self { watchdog, tree, terminal, status: None, expects_reports: true })
+        Ok(Self { watchdog, tree, terminal, status: None, expects_reports: true, has_survivors: false })
     }
 
     /// Waits for the child to exit. Processes that it has left in the background continue.
@@ -199,11 +207,46 @@ impl Running {
     }
 
     /// Sends SIGTERM to the child's processes, and SIGKILL after `kill_after`. Returns when all have ended.
+    ///
+    /// # Errors
+    /// Fails if a process survives SIGKILL.
     pub async fn stop(&mut self, kill_after: Duration) -> Result<ExitStatus> {
+        self.end_processes(kill_after).await;
+        if self.has_survivors {
+            return Err(not_stopped());
+        }
+        self.wait().await
+    }
+
+    /// Sends the signals of [`Running::stop`], and names the processes that survive them, once.
+    async fn end_processes(&mut self, kill_after: Duration) {
+        if self.has_survivors {
+            self.tree.kill();
+            return;
+        }
+
         let _ = timeout(kill_after, self.signal_until_ended(ProcessTree::terminate)).await;
         // Also after a successful wait, which can miss a new process if the watchdog can't adopt it.
-        self.signal_until_ended(|tree| tree.kill()).await;
-        self.wait().await
+        let killed = timeout(KILL_TIMEOUT, self.signal_until_ended(|tree| tree.kill())).await;
+
+        self.has_survivors = killed.is_err();
+        if self.has_survivors {
+            let ids: Vec<_> =
+                self.tree.processes().iter().map(|process| process.id.as_raw_nonzero()).collect();
+            let group = self.tree.group.as_raw_nonzero();
+            note(&format!("cannot kill some processes, end them as their user; pids={ids:?} group={group}"));
+        }
+    }
+
+    /// Waits for the processes that have survived SIGKILL. Fails when `lost` resolves, or on another stop request.
+    async fn wait_for_survivors(&mut self, lost: impl Future<Output = Failure>) -> Result<()> {
+        let mut stop_requests = StopRequests::listen()?;
+        note("waiting for them to end; send SIGINT or SIGTERM to release anyway");
+        tokio::select! {
+            () = self.wait_for_all() => Ok(()),
+            failure = lost => Err(failure),
+            () = stop_requests.next() => Err(not_stopped()),
+        }
     }
 
     /// Calls `signal` again and again, until all processes have ended.
@@ -220,7 +263,7 @@ impl Running {
         while self.expects_reports {
             self.handle_report().await;
         }
-        while os::is_group_running(self.tree.group) {
+        while self.tree.is_running() {
             sleep(POLL_INTERVAL).await;
         }
     }
@@ -292,10 +335,15 @@ impl Running {
         let run = async {
             let grace = kill_after.min(session.ttl() / GRACE_TTL_DIVISOR);
             let ignore_time_left = drop;
+            let mut lost = pin!(lost);
+            let mut is_lost = false;
             let mut has_succeeded = false;
             let failure = tokio::select! {
                 biased;
-                failure = lost => Some(failure),
+                failure = &mut lost => {
+                    is_lost = true;
+                    Some(failure)
+                }
                 () = until_remaining(session, grace, ignore_time_left) => Some(expired()),
                 () = stop => None,
                 status = running.wait_for_child() => {
@@ -307,22 +355,33 @@ impl Running {
             if has_succeeded && running.tree.is_running() {
                 note("stopping the command's background processes; start a daemon through a service manager");
             }
-            let status = running.stop(kill_after).await?;
+            running.end_processes(kill_after).await;
+            if running.has_survivors && !is_lost {
+                running.wait_for_survivors(lost).await?;
+            }
+
             match failure {
                 Some(failure) => Err(failure),
-                None => outcome(status),
+                None => outcome(running.wait_for_child().await),
             }
         };
 
         // Meanwhile, each renewal of the session extends the watchdog's deadline. At the expiry, the command is killed
         // at once.
-        tokio::select! {
+        let result = tokio::select! {
             result = run => result,
             () = until_remaining(session, Duration::ZERO, extend_time) => {
-                running.stop(Duration::ZERO).await.and(Err(expired()))
+                running.end_processes(Duration::ZERO).await;
+                Err(expired())
             }
-        }
+        };
+        running.dismiss_watchdog();
+        result
     }
+}
+
+fn not_stopped() -> Failure {
+    Failure::new("some processes of the command are still running")
 }
 
 /// Returns the failure of a command that was stopped shortly before its session would expire.

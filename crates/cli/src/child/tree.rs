@@ -2,9 +2,31 @@
 
 use std::collections::HashSet;
 
-use rustix::process::{Pid, Signal, kill_process, kill_process_group};
+use rustix::process::{Pid, Signal, WaitOptions, getpid, kill_process, kill_process_group, wait};
 
 use crate::os::{self, Process};
+
+/// Makes this process the parent of a command's processes if their watchdog is killed.
+pub(super) struct Adoption {
+    /// The groups of the children from before the command, as in `sidecar & exec folkmoot`.
+    unrelated_groups: HashSet<Pid>,
+}
+
+impl Adoption {
+    /// Call this before the command starts. It reaps earlier orphans, so no other task may be waiting for a child.
+    pub fn prepare() -> Self {
+        os::adopt_orphans();
+        while let Ok(Some(_)) = wait(WaitOptions::NOHANG) {}
+
+        let processes = os::processes().unwrap_or_default();
+        let children = processes.iter().filter(|process| process.parent == Some(getpid()));
+        Self { unrelated_groups: children.map(|child| child.group).collect() }
+    }
+
+    fn includes(&self, process: &Process) -> bool {
+        process.parent == Some(getpid()) && !self.unrelated_groups.contains(&process.group)
+    }
+}
 
 /// Finds and signals the processes of a command. A signal fails if its process has ended or belongs to another user.
 /// That is ignored, because the caller has to wait for the end in both cases.
@@ -12,13 +34,15 @@ pub(super) struct ProcessTree {
     pub group: Pid,
     /// The parent of the command and of its orphans; `None` once it has ended.
     pub watchdog: Option<Pid>,
+    /// Finds the children of the watchdog after it has ended.
+    pub adoption: Option<Adoption>,
     /// The process groups that have received SIGTERM.
     terminated: HashSet<Pid>,
 }
 
 impl ProcessTree {
     pub fn new(group: Pid, watchdog: Pid) -> Self {
-        Self { group, watchdog: Some(watchdog), terminated: HashSet::new() }
+        Self { group, watchdog: Some(watchdog), adoption: None, terminated: HashSet::new() }
     }
 
     /// Returns whether a process still runs. This can miss one that has just started.
@@ -63,12 +87,16 @@ impl ProcessTree {
         let _ = kill_process_group(self.group, Signal::KILL);
     }
 
+    /// Returns whether the process is a child of the watchdog, or was until that ended.
     fn is_child_of_watchdog(&self, process: &Process) -> bool {
-        self.watchdog.is_some() && process.parent == self.watchdog
+        match self.watchdog {
+            Some(watchdog) => process.parent == Some(watchdog),
+            None => self.adoption.as_ref().is_some_and(|adoption| adoption.includes(process)),
+        }
     }
 
     /// Returns the members of the group and the children of the watchdog, with all their descendants.
-    fn processes(&self) -> Vec<Process> {
+    pub fn processes(&self) -> Vec<Process> {
         let mut others = os::processes().unwrap_or_default();
         let is_root =
             |process: &mut Process| process.group == self.group || self.is_child_of_watchdog(process);

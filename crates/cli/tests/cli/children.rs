@@ -146,6 +146,58 @@ fn m_12_a_command_does_not_outlive_its_watchdog() {
     assert!(output.stdout.is_empty() && !output.status.success());
 }
 
+#[cfg(target_os = "linux")]
+#[test]
+fn m_12_a_daemon_ends_with_the_watchdog_but_an_unrelated_child_does_not() {
+    use rustix::process::{Pid, kill_process};
+
+    let server = Server::start();
+    let wrapper = r#"sleep 60 >/dev/null 2>&1 & echo $!; exec "$@""#;
+    let job = "until [ /proc/$PPID/fd/1 -ef /dev/null ]; do :; done; echo $PPID
+        (setsid sh -c 'echo $$; exec sleep 60' &); sleep 60";
+    let mut command = Command::new("sh");
+    command.args(["-c", wrapper, "sh", env!("CARGO_BIN_EXE_folkmoot"), "--endpoints", server.endpoint()]);
+    let mut holder = crate::support::spawn(command.args(["lock", "l", "sh", "-c", job]));
+    let mut lines = holder.lines();
+    let [sidecar, watchdog, daemon] = [lines.next(), lines.next(), lines.next()];
+    let kill = |id: &str| kill_process(Pid::from_raw(id.parse().unwrap()).unwrap(), Signal::KILL).unwrap();
+
+    kill(&watchdog);
+    holder.wait();
+
+    assert!(!is_running(&daemon));
+    assert!(is_running(&sidecar));
+    kill(&sidecar);
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn m_12_a_process_that_cannot_be_ended_keeps_the_lock_until_another_signal() {
+    // Another user would need root. Instead, a tracer that never waits hides the end of the command from its parent.
+    const TRACER: &str = "
+import ctypes, subprocess, sys
+PTRACE_SEIZE = 0x4206
+lock = [*sys.argv[1:], 'lock', '--kill-after=1ms']
+job = ['l', 'sh', '-c', 'echo $$; exec sleep 60']
+holder = subprocess.Popen(lock + job, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
+assert ctypes.CDLL(None).ptrace(PTRACE_SEIZE, int(holder.stdout.readline()), None, None) == 0
+
+holder.terminate()
+assert any('to release anyway' in line for line in holder.stderr)
+assert subprocess.call([*lock, '--try', 'l', 'true']) == 1
+
+holder.terminate()
+assert holder.wait() == 1
+";
+    let server = Server::start();
+    let mut command = Command::new("python3");
+    command.args(["-c", TRACER, env!("CARGO_BIN_EXE_folkmoot"), "--endpoints", server.endpoint()]);
+
+    let mut tracer = crate::support::spawn(&mut command);
+
+    assert!(tracer.wait().success(), "{}", tracer.errors());
+}
+
 #[test]
 fn m_12_a_command_can_read_the_terminal_and_gives_it_back() {
     let server = Server::start();
