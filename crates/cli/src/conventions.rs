@@ -70,6 +70,7 @@ pub struct Conventions {
     /// they start a member.
     pub fails_fast_if_unreachable: bool,
     /// A command that waits or follows repeats its requests during an outage, and `lock` joins its queue again.
+    /// A failed release keeps the exit code of a child process.
     pub outlasts_outages: bool,
     /// An empty name or password, or a password without a user, means no login.
     pub ignores_partial_credentials: bool,

@@ -10,7 +10,7 @@ use folkmoot_client::{
 };
 use futures_util::FutureExt as _;
 
-use super::lock::{SessionArgs, key_of, lost, release_in_time};
+use super::lock::{SessionArgs, excuse_failed_release, key_of, lost, release_in_time};
 use crate::child::{self, ChildArgs, Running};
 use crate::context::Context;
 use crate::conventions::conventions;
@@ -140,7 +140,7 @@ impl ElectArgs {
                 Ok(()) => release_in_time(context, "the leadership", resign(leadership, crash)).await,
                 Err(_) => Ok(()),
             };
-            let Err(failure) = outcome else { return resigned };
+            let Err(failure) = outcome else { return excuse_failed_release(&self.command, resigned) };
             let is_stopped =
                 was_stopped || stop_requests.next().now_or_never().is_some() || child::is_ctrl_c(&failure);
             if !repeats || is_stopped {

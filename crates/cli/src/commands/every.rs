@@ -8,7 +8,7 @@ use folkmoot_client::{Claim, Claims, JobOptions, MissedTicks, Session};
 use futures_util::FutureExt as _;
 
 use super::job::rfc_3339;
-use super::lock::{lost, release_in_time};
+use super::lock::{excuse_failed_release, lost, release_in_time};
 use crate::child::{self, ChildArgs, Running};
 use crate::context::Context;
 use crate::failure::{Failure, Result};
@@ -98,7 +98,7 @@ impl EveryArgs {
             context.connect.lazy()?.job(&self.name, &self.schedule, options, self.child.kill_after)?;
         let outcome = self.run_ticks(context, &mut claims).await;
         let left = release_in_time(context, "the job", claims.leave().map(Ok)).await;
-        outcome.and(left)
+        outcome.and(excuse_failed_release(&self.command, left))
     }
 
     /// Claims one tick after the other, runs the command for it and records the result, until a stop request.

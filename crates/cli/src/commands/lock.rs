@@ -14,7 +14,7 @@ use crate::conventions::conventions;
 use crate::failure::{Failure, Result};
 use crate::outages::Retries;
 use crate::output::plain::Show;
-use crate::output::{fields, json, plain};
+use crate::output::{fields, json, note, plain};
 use crate::signals::StopRequests;
 use crate::values::duration;
 
@@ -117,8 +117,8 @@ impl LockArgs {
             Err(failure) => Err(failure),
         };
         // Revoking the lease also deletes the lock's key, even if unlocking failed or was skipped by an early return.
-        let closed = session.close().await;
-        outcome.and(Ok(closed?))
+        let closed = session.close().await.map_err(Failure::from);
+        outcome.and_then(|()| excuse_failed_release(&self.command, closed))
     }
 
     /// Connects, and waits for the lock until `--timeout`. The caller closes `last_session`, also after a cancellation.
@@ -180,7 +180,7 @@ impl LockArgs {
         // A lost lock needs no unlocking, and the server may be unreachable.
         if guard.check().is_ok() {
             let released = release_in_time(context, "the lock", guard.unlock()).await;
-            return outcome.and(released);
+            return outcome.and(excuse_failed_release(&self.command, released));
         }
         outcome
     }
@@ -252,6 +252,18 @@ pub async fn release_in_time<T>(
     match tokio::time::timeout(timeout, release).await {
         Ok(released) => Ok(released.map(drop)?),
         Err(_) => Err(Failure::new(format!("{what} was not released in time; command_timeout={timeout:?}"))),
+    }
+}
+
+/// Turns a failed release after a command into a warning, so that a script doesn't repeat work that has succeeded.
+/// Without a command, and as in etcdctl, it remains a failure.
+pub fn excuse_failed_release(command: &[OsString], released: Result<()>) -> Result<()> {
+    match released {
+        Err(failure) if !command.is_empty() && conventions().outlasts_outages => {
+            note(&format!("release failed, others may have to wait for the TTL: {}", failure.describe()));
+            Ok(())
+        }
+        released => released,
     }
 }
 

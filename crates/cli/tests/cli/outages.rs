@@ -42,6 +42,28 @@ fn a_waiter_that_loses_its_session_queues_again_except_as_etcdctl() {
 }
 
 #[test]
+fn m_12_a_failed_release_keeps_the_exit_code_except_as_etcdctl() {
+    let mut server = Server::start();
+    let job = ["--", "sh", "-c", "echo started; until [ -e finish ]; do sleep 0.05; done"];
+    let cases = [("folkmoot", "lock a"), ("folkmoot", "elect b v"), ("etcdctl", "lock c")];
+    let holders = cases.map(|(name, line)| {
+        let line = line.replacen(' ', " --ttl=600 --command-timeout=2s ", 1);
+        let mut command = server.command(line.split(' '));
+        let mut holder = spawn(command.arg0(name).args(job).current_dir(server.folder.path()));
+        assert_eq!(holder.lines().next(), "started");
+        (name, holder)
+    });
+
+    server.member.kill();
+    fs::write(server.folder.path().join("finish"), "").expect("is writable");
+
+    for (name, mut holder) in holders {
+        assert_eq!(holder.wait().success(), name == "folkmoot");
+        assert_eq!(holder.errors().contains("wait for the TTL"), name == "folkmoot");
+    }
+}
+
+#[test]
 fn a_full_standard_error_does_not_stop_a_command() {
     let server = Server::start();
     let mut holder = server.spawn(["lock", "l"]);
