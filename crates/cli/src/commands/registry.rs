@@ -554,9 +554,9 @@ async fn watch(context: &Context, registry: &Registry, service: &str) -> Result<
         reported_skips = note_skipped(&subscription, reported_skips);
         match &event {
             ServiceEvent::Stale if !context.printer.is_json() => {
-                note("store unreachable, instances may be stale");
+                note("cannot read the store, instances may be stale");
             }
-            ServiceEvent::Fresh if !context.printer.is_json() => note("store reachable again"),
+            ServiceEvent::Fresh if !context.printer.is_json() => note("store readable again"),
             event => context.printer.print(|| lines(event), || event_document(event))?,
         }
     }

@@ -161,8 +161,8 @@ pub fn note_event(event: &ConfigEvent<Value>) {
     match event {
         // The library logs each rejection.
         ConfigEvent::Changed(_) | ConfigEvent::Rejected(_) => {}
-        ConfigEvent::Stale => note("store unreachable, configuration may be stale"),
-        ConfigEvent::Fresh => note("store reachable again"),
+        ConfigEvent::Stale => note("cannot read the store, configuration may be stale"),
+        ConfigEvent::Fresh => note("store readable again"),
     }
 }
 
