@@ -116,7 +116,8 @@ export class Stream<T> implements AsyncIterableIterator<T>, AsyncDisposable {
 
   /**
    * The iterator form of {@link Stream.read}, used by `for await`. If you pass the promise directly to `Promise.race`
-   * and it loses, the following read returns its event or error.
+   * and it loses, the following read returns its event or error. So does a read during the race, which is why
+   * concurrent workers should use {@link Stream.read}.
    */
   next(): Promise<IteratorResult<T, undefined>> {
     if (this.#delivery?.isAbandoned) return this.#delivery.offerAgain()
