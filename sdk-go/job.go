@@ -185,7 +185,7 @@ func (j *job) serve(ctx context.Context) error {
 	// The view still shows a claim for a moment after its release.
 	var lastToken int64
 	for ctx.Err() == nil {
-		if err := j.checkClock(claiming); err != nil {
+		if err := j.checkClock(claiming, g); err != nil {
 			return err
 		}
 		members, err := g.members()
@@ -219,7 +219,13 @@ func (j *job) serve(ctx context.Context) error {
 }
 
 // checkClock waits through an outage, which must not cost the session (J-8).
-func (j *job) checkClock(ctx context.Context) error {
+func (j *job) checkClock(ctx context.Context, g *group) error {
+	if stored := g.view.Get(j.keys.last); stored != nil {
+		if last, err := parseRunRecord(stored); err == nil && last != nil {
+			j.client.store.WitnessTime(last.StartedMs)
+		}
+	}
+
 	check := func() error { return j.client.store.CheckClock(ctx, j.keys.last) }
 	return j.client.persist(ctx, j.name, &j.acceptance, check)
 }

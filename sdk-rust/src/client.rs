@@ -38,6 +38,8 @@ pub(crate) struct ProcessState {
     /// Records in the catalog of recipes that this client need not write again.
     pub catalogued: Mutex<BTreeSet<Bytes>>,
     pub clock_check: Mutex<Option<ClockCheck>>,
+    /// See [`Client::witness_time`].
+    pub witnessed_ms: Mutex<i64>,
 }
 
 impl ProcessState {
@@ -50,6 +52,7 @@ impl ProcessState {
             connections,
             catalogued: Mutex::default(),
             clock_check: Mutex::default(),
+            witnessed_ms: Mutex::default(),
         }))
     }
 }

@@ -22,6 +22,8 @@ const (
 type abandonedLeases struct {
 	// flushing keeps sessions that open together from all sending the same revocations.
 	flushing chan struct{}
+	// changed ends the pause of the task, which can be long after a refusal (C-17).
+	changed chan struct{}
 
 	mu sync.Mutex
 	// leases is nil unless a task is revoking them. The store grants no others during an outage, which bounds them.
@@ -37,13 +39,18 @@ func (s *Store) Abandon(lease clientv3.LeaseID) {
 		s.Cleanup(s.keepRevoking)
 	}
 	s.abandoned.leases[lease] = struct{}{}
+	notify(s.abandoned.changed)
 }
 
 func (s *Store) keepRevoking(ctx context.Context) {
 	backoff := Backoff{Max: revocationPauseMax}
 	for ctx.Err() == nil && !s.abandoned.endTaskIfDone() {
-		if hasMetOutage := s.revokeAbandoned(ctx); hasMetOutage {
-			_ = backoff.Wait(ctx)
+		if err := s.revokeAbandoned(ctx); err != nil {
+			select {
+			case <-time.After(backoff.NextAfter(err)):
+			case <-s.abandoned.changed:
+			case <-ctx.Done():
+			}
 		}
 	}
 }
@@ -55,18 +62,19 @@ func (s *Store) flushAbandoned(limit time.Duration) {
 
 	select {
 	case s.abandoned.flushing <- struct{}{}:
-		s.revokeAbandoned(ctx)
+		_ = s.revokeAbandoned(ctx)
 		<-s.abandoned.flushing
 	case <-ctx.Done():
 	}
 }
 
-func (s *Store) revokeAbandoned(ctx context.Context) (hasMetOutage bool) {
+// revokeAbandoned returns the error of a revocation that must be repeated, if there is one.
+func (s *Store) revokeAbandoned(ctx context.Context) error {
 	c := call{method: pb.Lease_LeaseRevoke_FullMethodName, safety: idempotent, backoff: Backoff{Max: revocationPauseMax}}
-	var hasFailed atomic.Bool
+	var outage atomic.Pointer[error]
 	revoke := func(lease clientv3.LeaseID) {
-		if IsOutage(s.invoke(ctx, c, &pb.LeaseRevokeRequest{ID: int64(lease)}, &pb.LeaseRevokeResponse{})) {
-			hasFailed.Store(true)
+		if err := s.invoke(ctx, c, &pb.LeaseRevokeRequest{ID: int64(lease)}, &pb.LeaseRevokeResponse{}); IsOutage(err) {
+			outage.Store(&err)
 		} else {
 			s.abandoned.remove(lease)
 		}
@@ -79,7 +87,10 @@ func (s *Store) revokeAbandoned(ctx context.Context) (hasMetOutage bool) {
 		}
 		requests.Wait()
 	}
-	return hasFailed.Load()
+	if err := outage.Load(); err != nil {
+		return *err
+	}
+	return nil
 }
 
 func (a *abandonedLeases) list() []clientv3.LeaseID {
@@ -92,6 +103,7 @@ func (a *abandonedLeases) remove(lease clientv3.LeaseID) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	delete(a.leases, lease)
+	notify(a.changed)
 }
 
 func (a *abandonedLeases) endTaskIfDone() bool {

@@ -57,6 +57,21 @@ func (s *Store) NowMs() int64 {
 	}
 }
 
+// WitnessTime notes a time that has passed according to a stored record. It breaks the tie with a lone member in later
+// checks.
+func (s *Store) WitnessTime(passedMs int64) {
+	// A record from the future says nothing in favor of this machine's clock.
+	if passedMs > s.wallMs()+SkewMaxMs {
+		return
+	}
+	for {
+		latestMs := s.witnessedMs.Load()
+		if s.witnessedMs.CompareAndSwap(latestMs, max(latestMs, passedMs)) {
+			return
+		}
+	}
+}
+
 // CheckClock compares the clocks if that is due. key is any key that the user may read. It fails only in an outage, and
 // if the store refuses the user.
 func (s *Store) CheckClock(ctx context.Context, key string) (err error) {
@@ -109,7 +124,14 @@ func (s *Store) measureOffset(ctx context.Context, key string, own *clockCheck) 
 
 	offsets := slices.AppendSeq([]int64{0}, maps.Values(byMember))
 	slices.Sort(offsets)
-	return offsets[(len(offsets)-1)/2], nil
+	medianMs := offsets[(len(offsets)-1)/2]
+
+	isTie := len(byMember) < clockMembersWanted
+	isMemberBehind := own.steadyMs()+medianMs+SkewMaxMs < s.witnessedMs.Load()
+	if isTie && isMemberBehind {
+		return 0, nil
+	}
+	return medianMs, nil
 }
 
 func (s *Store) memberTime(ctx context.Context, key string) (memberID uint64, nowMs int64, err error) {

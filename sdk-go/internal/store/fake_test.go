@@ -180,8 +180,11 @@ func (m *fakeMember) LeaseGrant(ctx context.Context, request *pb.LeaseGrantReque
 	return &pb.LeaseGrantResponse{ID: request.ID, TTL: request.TTL}, m.admit(ctx)
 }
 
-func (m *fakeMember) LeaseRevoke(context.Context, *pb.LeaseRevokeRequest) (*pb.LeaseRevokeResponse, error) {
+func (m *fakeMember) LeaseRevoke(ctx context.Context, _ *pb.LeaseRevokeRequest) (*pb.LeaseRevokeResponse, error) {
 	m.cluster.revokes.Add(1)
+	if m.cluster.password.Load() != nil {
+		return &pb.LeaseRevokeResponse{}, m.admit(ctx)
+	}
 	return &pb.LeaseRevokeResponse{}, nil
 }
 

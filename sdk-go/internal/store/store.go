@@ -46,6 +46,8 @@ type Store struct {
 	lostResponses atomic.Uint64
 	abandoned     abandonedLeases
 	clockCheck    atomic.Pointer[clockCheck]
+	// witnessedMs is the latest time of [Store.WitnessTime].
+	witnessedMs atomic.Int64
 
 	isClosing    atomic.Bool
 	closeOnce    sync.Once
@@ -75,6 +77,7 @@ func New(options Options) (*Store, error) {
 	s.KV = clientv3.NewKVFromKVClient(kvClient{s}, nil)
 	s.outages.logger = options.Logger
 	s.abandoned.flushing = make(chan struct{}, 1)
+	s.abandoned.changed = make(chan struct{}, 1)
 	s.login.turn = make(chan struct{}, 1)
 	s.login.token.Store(&token{})
 	s.seen.epoch, s.seen.endEpoch = context.WithCancelCause(s.ctx)

@@ -296,6 +296,36 @@ func TestJ8_OneWrongClockIsOutvoted(t *testing.T) {
 	}
 }
 
+func TestJ8_AStoredTimeBreaksTheTieWithALoneMember(t *testing.T) {
+	const day = 24 * time.Hour
+	for _, wrong := range []struct{ own, member, record time.Duration }{
+		{member: -day}, {own: day}, {own: day, record: 2 * day},
+	} {
+		options := Options{WallClock: func() time.Time { return time.Now().Add(wrong.own) }}
+		withCluster(t, 1, options, func(t *testing.T, c *fakeCluster) {
+			c.members[0].clockErrorMs.Store(wrong.member.Milliseconds())
+			c.WitnessTime(time.Now().Add(wrong.record).UnixMilli())
+			equal(t, c.CheckClock(t.Context(), "k"), nil)
+			equal(t, abs(c.NowMs()-time.Now().UnixMilli()) < SkewMaxMs, true)
+		})
+	}
+}
+
+func TestC17_RefusedRevocationsBackOffToAMinute(t *testing.T) {
+	options := Options{User: "app", Password: func() (string, error) { return "first", nil }}
+	withCluster(t, 1, options, func(t *testing.T, c *fakeCluster) {
+		c.password.Store(new("first"))
+		equal(t, c.put(), nil)
+		c.password.Store(new("second"))
+		c.Abandon(1)
+		time.Sleep(15 * time.Minute)
+
+		c.revokes.Store(0)
+		time.Sleep(10 * time.Minute)
+		equal(t, c.revokes.Load() >= 10 && c.revokes.Load() <= 20, true)
+	})
+}
+
 func TestS11_ACancelledOpeningRevokesItsLeaseBeforeTheClose(t *testing.T) {
 	withCluster(t, 1, Options{}, func(t *testing.T, c *fakeCluster) {
 		open := c.session(false)

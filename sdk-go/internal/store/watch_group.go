@@ -319,6 +319,9 @@ func (g *watchGroup) onEnd(failed *failure) {
 		}
 	}
 	g.disconnect()
+	if IsRefusal(failed.loginErr) {
+		g.connectAt = time.Now().Add(g.backoff.NextAfter(failed.loginErr))
+	}
 }
 
 func (g *watchGroup) onResponse(response *pb.WatchResponse) {
@@ -471,6 +474,8 @@ func (g *watchGroup) logInAgain(watch *servedWatch, attemptsMax int, rejection e
 		}
 	} else if !IsOutage(err) {
 		g.fail(watch, err)
+	} else if IsRefusal(err) {
+		g.connectAt = time.Now().Add(g.backoff.NextAfter(err))
 	}
 }
 

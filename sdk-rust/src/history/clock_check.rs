@@ -23,6 +23,17 @@ impl Client {
         check.map_or_else(clock::now_ms, ClockCheck::now_ms)
     }
 
+    /// Notes a time that has passed according to a stored record. It breaks the tie with a lone member in later checks.
+    pub(crate) fn witness_time(&self, passed_ms: i64) {
+        // A record from the future says nothing in favor of this machine's clock.
+        if passed_ms <= clock::now_ms() + SKEW_MAX_MS
+            && let Ok(state) = self.process_state()
+        {
+            let mut witnessed_ms = state.witnessed_ms.lock();
+            *witnessed_ms = passed_ms.max(*witnessed_ms);
+        }
+    }
+
     /// As [`Client::corrected_now_ms`], after a new check if one is due. `key` is any key that the user may read.
     ///
     /// # Errors
@@ -73,7 +84,12 @@ impl Client {
                 break;
             }
         }
-        Ok(own.corrected_by(median_offset(offsets.into_values())))
+
+        let is_tie = offsets.len() < MEMBERS_WANTED;
+        let corrected = own.corrected_by(median_offset(offsets.into_values()));
+        let witnessed_ms = *self.process_state()?.witnessed_ms.lock();
+        let is_member_behind = corrected.now_ms() + SKEW_MAX_MS < witnessed_ms;
+        Ok(if is_tie && is_member_behind { own } else { corrected })
     }
 }
 

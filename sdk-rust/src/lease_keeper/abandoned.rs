@@ -10,15 +10,17 @@ use std::time::Duration;
 use folkmoot_proto::etcdserverpb as pb;
 use futures_util::{StreamExt as _, stream};
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 
 use super::calls::stub;
 use crate::backoff::Backoff;
+use crate::error::Error;
 use crate::lease_deadline::{LeaseDeadline, LostReason, SessionState};
 use crate::outage::is_outage;
 use crate::transport::{CallOptions, Connections};
 
 const REQUESTS_AT_ONCE: usize = 16;
-/// Attempts back off as for a lease with this TTL, which is by up to a second.
+/// Attempts back off as for a lease with this TTL, which is by up to a second, unless they are refused (C-17).
 const BACKOFF_TTL: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Default)]
@@ -35,11 +37,18 @@ pub(crate) struct AbandonedLeases {
     state: Mutex<State>,
     /// Keeps sessions that open together from all sending the same revocations.
     flushing: tokio::sync::Mutex<()>,
+    /// Ends the pause of the task, so that a new lease doesn't wait for the refusal of an old one.
+    added: Notify,
 }
 
 impl AbandonedLeases {
     pub fn new(connections: Arc<Connections>) -> Arc<Self> {
-        Arc::new(Self { connections, state: Mutex::default(), flushing: tokio::sync::Mutex::default() })
+        Arc::new(Self {
+            connections,
+            state: Mutex::default(),
+            flushing: tokio::sync::Mutex::default(),
+            added: Notify::new(),
+        })
     }
 
     /// Revokes a lease in the background, until the store responds or the client is closed or dropped.
@@ -50,7 +59,9 @@ impl AbandonedLeases {
 
         let mut state = self.state.lock();
         state.leases.insert(deadline.lease);
-        if !state.has_task {
+        if state.has_task {
+            self.added.notify_one();
+        } else {
             state.has_task = true;
             self.connections.handle.spawn(self.clone().run());
         }
@@ -69,13 +80,15 @@ impl AbandonedLeases {
     async fn run(self: Arc<Self>) {
         let mut backoff = Backoff::within_ttl(BACKOFF_TTL);
         loop {
-            self.revoke_all().await;
+            let failure = self.revoke_all().await;
 
             let is_client_dropped = Arc::strong_count(&self) == 1;
             if is_client_dropped || self.end_task_if_done() {
                 return;
             }
-            backoff.wait().await;
+            if let Some(error) = failure {
+                let _ = tokio::time::timeout(backoff.next_after(&error), self.added.notified()).await;
+            }
         }
     }
 
@@ -85,18 +98,25 @@ impl AbandonedLeases {
         !state.has_task
     }
 
-    async fn revoke_all(&self) {
+    /// Returns the error of a revocation that must be repeated, if there is one.
+    async fn revoke_all(&self) -> Option<Error> {
         let leases = self.state.lock().leases.clone();
-        stream::iter(leases).for_each_concurrent(REQUESTS_AT_ONCE, |lease| self.revoke(lease)).await;
+        let failure = Mutex::new(None);
+        stream::iter(leases)
+            .for_each_concurrent(REQUESTS_AT_ONCE, |lease| self.revoke(lease, &failure))
+            .await;
+        failure.into_inner()
     }
 
-    async fn revoke(&self, lease: i64) {
+    async fn revoke(&self, lease: i64, failure: &Mutex<Option<Error>>) {
         let rpc = |channel, request| async move { stub(channel).lease_revoke(request).await };
         let call = CallOptions { ttl: Some(BACKOFF_TTL), ..CallOptions::idempotent() };
         let outcome = self.connections.unary(call, pb::LeaseRevokeRequest { id: lease }, rpc).await;
 
         tracing::debug!(lease, ?outcome, "tried to revoke an abandoned lease");
-        if !outcome.as_ref().is_err_and(is_outage) {
+        if let Some(error) = outcome.err().filter(is_outage) {
+            *failure.lock() = Some(error);
+        } else {
             self.state.lock().leases.remove(&lease);
         }
     }

@@ -92,7 +92,7 @@ impl Claims {
             }
             Source::Queue(options, acceptance) => {
                 working.all_ended().await;
-                trace::detach(Box::pin(client.next_message(name, *options, acceptance))).await
+                trace::detach(Box::pin(client.next_message(name, *options, Some(&*acceptance)))).await
             }
         };
 

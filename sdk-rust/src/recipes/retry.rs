@@ -1,6 +1,9 @@
 //! Retries a session's requests until the store responds or the session ends.
 
+use std::time::Duration;
+
 use bytes::Bytes;
+use tokio::time::Instant;
 
 use crate::backoff::Backoff;
 use crate::error::{Error, ErrorKind, Result};
@@ -32,11 +35,22 @@ pub(super) async fn through_refusals<T, F: Future<Output = Result<T>>>(
     name: &str,
     request: impl Fn() -> F,
 ) -> Result<T> {
+    through_refusals_for(Duration::MAX, session, name, request).await
+}
+
+/// As [`through_refusals`], but returns the first refusal after `limit`.
+pub(super) async fn through_refusals_for<T, F: Future<Output = Result<T>>>(
+    limit: Duration,
+    session: &Session,
+    name: &str,
+    request: impl Fn() -> F,
+) -> Result<T> {
+    let start = Instant::now();
     let mut backoff = Backoff::default();
     let mut retry_log = RetryLog::default();
     loop {
         let error = match request().await {
-            Err(error) if error.is_refusal() => error,
+            Err(error) if error.is_refusal() && start.elapsed() < limit => error,
             result => return result,
         };
 

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use super::catalog;
 use super::keys::{check_name, first, key_of, prefix};
 use super::orphan_cleanup::withdraw;
-use super::retry::{is_transient, or_lost};
+use super::retry::{commit_with_retry, is_transient, or_lost, through_refusals_for};
 use super::shared_lock::LockMode;
 use super::waiter::{Position, Waiter, WhenTaken, position};
 use crate::backoff::Backoff;
@@ -133,8 +133,9 @@ impl HeldLock {
         self.waiter.take().expect("present until released")
     }
 
-    /// Deletes the key in one transaction with `txn`, which is applied only while the key is held.
-    pub async fn release_with(mut self, txn: Txn) -> Result<TxnResponse> {
+    /// Deletes the key in one transaction with `txn`, which is applied only while the key is held. Fails if the
+    /// store still refuses that after `refusal_max`.
+    pub async fn release_with(mut self, txn: Txn, refusal_max: Duration) -> Result<TxnResponse> {
         self.last_put = None;
         let waiter = self.waiter();
         let txn = txn.when(waiter.fence()).and_then(Delete::new(waiter.key.clone()));
@@ -142,7 +143,8 @@ impl HeldLock {
         let mut backoff = Backoff::default();
         let mut retry_log = RetryLog::default();
         let response = loop {
-            match waiter.commit(&txn).await {
+            let commit = || commit_with_retry(&waiter.session, &txn);
+            match through_refusals_for(refusal_max, &waiter.session, &waiter.name, commit).await {
                 // A release without the result would make finished work run again.
                 Err(error) if error.kind() == ErrorKind::ResourceExhausted => {
                     retry_log.failed(&waiter.name, "result of the work was not stored", &error);

@@ -26,8 +26,15 @@ const USER_HEADER: &str = "folkmoot-user";
 /// The result of a login that has not failed for good.
 enum Attempt {
     LoggedIn,
-    /// The password is missing, or is a token that the member has refused.
-    NeedsNewPassword(Error),
+    /// The password file is missing or empty.
+    NoPassword(Error),
+    /// The password is a token, and the member has refused it.
+    RefusedToken {
+        password: String,
+        error: Error,
+    },
+    /// The password was not sent, because a member has refused it recently.
+    TooEarly(Error),
     /// The member has refused this password, and counts that against the client's address.
     WrongPassword {
         password: String,
@@ -100,23 +107,23 @@ impl Connections {
 
         loop {
             let attempt = match password.fetch().await {
-                Err(error) if awaits_rotation => Attempt::NeedsNewPassword(error),
+                Err(error) if awaits_rotation => Attempt::NoPassword(error),
                 Ok(text) if awaits_rotation && text.is_empty() => {
-                    Attempt::NeedsNewPassword(Error::new(ErrorKind::AuthFailed, "the password file is empty"))
+                    Attempt::NoPassword(Error::new(ErrorKind::AuthFailed, "the password file is empty"))
                 }
                 text => {
                     let message =
                         pb::AuthenticateRequest { name: name.clone(), password: text.map_err(judged)? };
-                    if let Some(error) = rotation.recent_refusal(&message.password) {
-                        return Err(error);
-                    }
 
                     // A slow source of the password must not use up the time of the members.
                     let until = match password {
                         Password::Source(_) => Instant::now() + self.options.request_timeout,
                         _ => until,
                     };
-                    self.request_token(message, until).await?
+                    match rotation.recent_refusal(&message.password) {
+                        Some(error) => Attempt::TooEarly(error),
+                        None => self.request_token(message, until).await?,
+                    }
                 }
             };
             let error = match attempt {
@@ -124,17 +131,22 @@ impl Connections {
                     rotation.end();
                     return Ok(());
                 }
-                Attempt::WrongPassword { password, error } => {
+                Attempt::RefusedToken { password, error } if awaits_rotation => {
+                    rotation.refused(password, judged(error).with_kind(ErrorKind::Unavailable))
+                }
+                Attempt::RefusedToken { password, error } | Attempt::WrongPassword { password, error } => {
                     return Err(rotation.refused(password, judged(error)));
                 }
-                Attempt::NeedsNewPassword(error) if awaits_rotation => judged(error),
-                Attempt::NeedsNewPassword(error) => return Err(judged(error)),
+                Attempt::TooEarly(error) if error.kind() == ErrorKind::Unavailable => error,
+                Attempt::TooEarly(error) => return Err(error),
+                Attempt::NoPassword(error) => {
+                    if !has_warned {
+                        has_warned = true;
+                        rotation.warn(&error);
+                    }
+                    judged(error)
+                }
             };
-
-            if !has_warned {
-                has_warned = true;
-                rotation.warn(&error);
-            }
 
             // Give up early enough that the caller receives this reason, and not its own timeout.
             let wait = backoff.next();
@@ -176,7 +188,8 @@ impl Connections {
                     return Ok(Attempt::LoggedIn);
                 }
                 Ok(Err(status)) if is_refused_token(&status) => {
-                    return Ok(Attempt::NeedsNewPassword(self.explain(status, &link)));
+                    let error = self.explain(status, &link);
+                    return Ok(Attempt::RefusedToken { password: message.password, error });
                 }
                 Ok(Err(status)) => {
                     let fault = status::fault(&status);
@@ -215,8 +228,7 @@ impl Connections {
     }
 }
 
-/// Returns whether a member has refused an issuer's token or an API token. A wrong password has another code, and is
-/// not repeated at once, because that would block the user.
+/// Returns whether a member has refused an issuer's token or an API token. A wrong password has another code.
 fn is_refused_token(status: &Status) -> bool {
     status.code() == Code::Unauthenticated && status::fault(status) == Fault::Refused
 }

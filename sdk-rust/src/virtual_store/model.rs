@@ -43,6 +43,7 @@ pub struct Model {
     /// Whether puts and grants are refused.
     pub is_full: bool,
     pub denies_puts: bool,
+    pub denies_deletes: bool,
     /// Number of transactions with a put, whether they succeed or not.
     pub writes: usize,
     /// The time that each of them takes, one after another.
@@ -195,6 +196,7 @@ impl Model {
         ops.iter().flat_map(|op| &op.request).try_for_each(|request| match request {
             Request::RequestPut(_) if self.is_full => Err(NO_SPACE),
             Request::RequestPut(_) if self.denies_puts => Err(DENIED),
+            Request::RequestDeleteRange(_) if self.denies_deletes => Err(DENIED),
             Request::RequestPut(put) if put.lease != 0 && !self.leases.contains_key(&put.lease) => {
                 Err(NO_LEASE)
             }

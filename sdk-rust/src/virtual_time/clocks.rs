@@ -68,6 +68,24 @@ fn j_8_one_wrong_clock_moves_no_tick() {
 }
 
 #[test]
+fn j_8_the_last_run_outvotes_a_lone_member_that_falls_behind() {
+    run(REQUEST_TIMEOUT, async |_| {
+        let ticks = RefCell::new(Vec::new());
+        let work = async |tick: Tick| {
+            ticks.borrow_mut().push(tick.time_ms);
+            Ok::<_, Error>(())
+        };
+
+        for error_ms in [0, -DAY_MS] {
+            set_member_clocks(&[error_ms]);
+            let replica = connect(REQUEST_TIMEOUT);
+            replica.every_until("j", "10s", JobOptions::default(), sleep(92 * SECOND), &work).await.unwrap();
+            assert_eq!(ticks.take().len(), 9, "{error_ms}");
+        }
+    });
+}
+
+#[test]
 fn q_2_a_consumer_with_a_wrong_clock_delays_no_message() {
     run(REQUEST_TIMEOUT, async |client| {
         set_member_clocks(&[0]);

@@ -92,3 +92,65 @@ fn c_17_retries_back_off_to_a_minute() {
         }
     });
 }
+
+/// Lets a refusal reach its longest pauses, and returns how often each method is called in the next ten minutes.
+async fn late_calls<const N: usize>(methods: [&str; N]) -> [usize; N] {
+    sleep(15 * MINUTE).await;
+    store::with(|store| store.calls.clear());
+    sleep(10 * MINUTE).await;
+    methods.map(|method| store::with(|store| store.calls.iter().filter(|call| *call == method).count()))
+}
+
+#[test]
+fn c_17_a_revoked_token_slows_all_requests_and_a_new_one_works_at_once() {
+    for method in ["Watch", "LeaseRevoke"] {
+        run_as_user(async |client| {
+            let watcher = client.watch("k").open().await.unwrap();
+            let session = client.session().ttl(15 * SECOND).open().await.unwrap();
+            // One at a time, because a request that waits for another's login can time out, and is repeated sooner.
+            if method == "Watch" {
+                drop(session);
+            } else {
+                drop(watcher);
+            }
+            sleep(SECOND).await;
+            let refusal = tokio::spawn(outage(Fault::LateToken, 26 * MINUTE));
+
+            let counts = late_calls(["Authenticate", method]).await;
+            assert!(counts.iter().all(|count| (1..=21).contains(count)), "{method} {counts:?}");
+
+            refusal.await.unwrap();
+            client.get("k").await.unwrap();
+        });
+    }
+}
+
+#[test]
+fn w_7_a_member_that_refuses_all_watches_is_not_silent() {
+    run_as_user(async |client| {
+        let _watcher = client.watch("k").open().await.unwrap();
+        sleep(SECOND).await;
+        tokio::spawn(outage(Fault::MissingRole, 60 * MINUTE));
+
+        let [logins, streams] = late_calls(["Authenticate", "Watch"]).await;
+        assert!(streams <= logins + 1, "only a login needs a new stream: {streams} {logins}");
+    });
+}
+
+#[test]
+fn c_17_a_denied_receive_or_acknowledgement_fails() {
+    run_as_user(async |client| {
+        let mut receiving = Box::pin(client.receive("q"));
+        assert!(timeout(SECOND, &mut receiving).await.is_err());
+        client.enqueue("q", "").await.unwrap();
+        store::with(|store| store.denies_puts = true);
+        let error = timeout(SECOND, receiving).await.unwrap().unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::PermissionDenied);
+
+        store::with(|store| store.denies_puts = false);
+        let message = client.receive("q").await.unwrap();
+        store::with(|store| store.denies_deletes = true);
+        let error = timeout(20 * SECOND, message.ack()).await.unwrap().unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::PermissionDenied);
+    });
+}

@@ -187,11 +187,14 @@ pub(crate) async fn run(
 impl Stream {
     /// Waits until the next connection is due, and handles commands meanwhile.
     async fn pause(&mut self) {
-        let pause = tokio::time::sleep(self.backoff.next());
-        tokio::pin!(pause);
+        let earliest = Instant::now() + self.backoff.next();
         loop {
+            // Refused watches need no connection before their next attempt.
+            let are_all_waiting = !self.watches.is_empty()
+                && self.watches.values().all(|watch| watch.refusal.is_some() || watch.is_paused);
+            let due = self.retry_at.filter(|_| are_all_waiting).map_or(earliest, |at| at.max(earliest));
             tokio::select! {
-                () = &mut pause => break,
+                () = tokio::time::sleep_until(due) => break,
                 command = self.commands.recv() => self.handle_command_or_end(command),
                 Ok(()) = self.epochs.changed() => self.reset(),
                 Ok(()) = self.closing.changed() => self.close(),
@@ -341,8 +344,9 @@ impl Stream {
     /// Returns whether a healthy member is sure to answer a progress request. A member answers only once every watch on
     /// the stream has started and caught up. Old etcd versions also require every watch to have had an event.
     fn must_respond(&self) -> bool {
-        self.has_responded
-            || self.watches.values().filter(|watch| watch.wire_id.is_some()).all(|watch| watch.has_event)
+        let mut sent = self.watches.values().filter(|watch| watch.wire_id.is_some()).peekable();
+        // A stream without watches gets no response.
+        sent.peek().is_some() && (self.has_responded || sent.all(|watch| watch.has_event))
     }
 
     /// Handles the failure of the stream at the member `index`: renews the token, marks the member, or ends all

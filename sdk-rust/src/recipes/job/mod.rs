@@ -219,6 +219,11 @@ impl Job {
         let mut has_probed = false;
         loop {
             let is_store_up = std::mem::take(&mut has_probed);
+            if let Some(stored) = group.view.get(self.keys.last.as_bytes())
+                && let Ok(Some(last)) = Record::parse(stored)
+            {
+                client.witness_time(last.run.started_ms);
+            }
             let now = through_outages(|| client.checked_now_ms(self.keys.last.as_bytes())).await?;
             group.catch_up()?;
             // The oldest replica decides the schedule. `members` fails unless it includes this one, so it is not empty.

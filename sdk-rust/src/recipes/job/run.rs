@@ -178,7 +178,7 @@ async fn record_end(held: HeldLock, attempt: Attempt, error: Option<String>) {
     }
 
     let result = Txn::new().and_then(record.put(&JobKeys::of(&name).last));
-    match (held.release_with(result).await, error) {
+    match (held.release_with(result, Duration::MAX).await, error) {
         (Ok(response), None) if response.succeeded => {}
         (Ok(response), Some(error)) if response.succeeded && record.retry_ms.is_some() => {
             tracing::warn!(name, tick_ms, error, "job failed during an outage, the tick will run again")

@@ -90,7 +90,7 @@ pub(super) struct Receiver<'a> {
 
 impl Receiver<'_> {
     /// Claims the oldest message that is due and free. If there is none, waits for a change and reads the queue again.
-    pub async fn receive(self, acceptance: &Acceptance) -> Result<Claim> {
+    pub async fn receive(self, consumer: Option<&Acceptance>) -> Result<Claim> {
         let mut skipped = HashSet::new();
         'read: loop {
             let head = self.read_head(&skipped).await?;
@@ -113,7 +113,11 @@ impl Receiver<'_> {
                     Err(error) => return Err(error),
                 }
             }
-            acceptance.record();
+
+            // An idle consumer outlasts a refusal. A single call must report that it may read, but not claim (C-17).
+            if let Some(acceptance) = consumer {
+                acceptance.record();
+            }
             self.wait_for_change(&head).await?;
         }
     }
@@ -308,7 +312,9 @@ impl Delivery {
             .and_then(Delete::new(keys.items.key(&id)))
             .and_then(Delete::new(keys.attempts.key(&id)))
             .or_else(keys.items.get(&id).count_only());
-        let response = held.release_with(remove).await?;
+        // A user who may claim messages but not delete them keeps its session, so that can't end the retries.
+        let refusal_max = held.waiter().session.ttl();
+        let response = held.release_with(remove, refusal_max).await?;
 
         // The message is read only if the transaction failed. If it is gone after a lost response, an earlier attempt
         // of this call has most likely deleted it.

@@ -172,24 +172,26 @@ impl Client {
     /// As [`Client::receive_with`], for language bindings.
     #[doc(hidden)]
     pub async fn claim_message(&self, name: &str, options: ReceiveOptions) -> Result<Claim> {
-        self.next_message(name, options, &Acceptance::default()).await
+        self.next_message(name, options, None).await
     }
 
-    /// Waits for a message and claims it. A consumer passes the same `acceptance` each time.
+    /// Waits for a message and claims it. A consumer passes the same acceptance each time, and a single call none.
     pub(super) async fn next_message(
         &self,
         name: &str,
         options: ReceiveOptions,
-        acceptance: &Acceptance,
+        consumer: Option<&Acceptance>,
     ) -> Result<Claim> {
         let keys = &QueueKeys::of(name)?;
         let policy = RetryPolicy::of(&options)?;
         let attempt = |session: Session| async move {
             catalog::record_queue(self, name).await;
-            session.unless_lost(Receiver { session: &session, keys, policy }.receive(acceptance)).await
+            session.unless_lost(Receiver { session: &session, keys, policy }.receive(consumer)).await
         };
 
         let open = self.session_with_ttl(options.ttl);
+        let single_call = Acceptance::default();
+        let acceptance = consumer.unwrap_or(&single_call);
         in_private_session(open, name, acceptance, options.timeout, "no message received", attempt).await
     }
 }
