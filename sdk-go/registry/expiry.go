@@ -23,6 +23,8 @@ const (
 	// The changes of batchServices services are requested together, in at most historyPagesMax pages.
 	batchServices   = 64
 	historyPagesMax = 8
+	// historyAttemptsMax limits the attempts to read a history that is unavailable while the records are not.
+	historyAttemptsMax = 5
 	// The steps, and the expired instances of a view, may each take a quarter of the view's limit.
 	roomDivisor = 4
 	stepBytes   = 256
@@ -147,22 +149,28 @@ type endings struct {
 //
 // It fails only if the records can't be read either. A history that fails on its own must not stop discovery.
 func (r Registry) readEndings(ctx context.Context, keys store.Keys, from int64, isWanted func(string) bool) (endings, error) {
-	found, err := r.tryReadEndings(ctx, keys, from, isWanted)
-	if err == nil || store.IsUnimplemented(err) {
-		found.isUnsupported = err != nil
-		return found, nil
-	}
+	var backoff store.Backoff
+	for attempts := 1; ; attempts++ {
+		found, err := r.tryReadEndings(ctx, keys, from, isWanted)
+		if err == nil || store.IsUnimplemented(err) {
+			found.isUnsupported = err != nil
+			return found, nil
+		}
 
-	probe, err := r.store.Get(ctx, keys.Key, clientv3.WithRange(keys.End), clientv3.WithKeysOnly(), clientv3.WithLimit(1))
-	if err != nil {
-		return endings{}, err
+		probe, probeErr := r.store.Get(ctx, keys.Key, clientv3.WithRange(keys.End), clientv3.WithKeysOnly(), clientv3.WithLimit(1))
+		if probeErr != nil {
+			return endings{}, probeErr
+		}
+		// Any error gets a second attempt, because its cause may have ended just before the probe.
+		if attempts == historyAttemptsMax || (attempts > 1 && !store.IsOutage(err)) {
+			r.store.Logger().Warn("cannot read the history, so expired instances are removed",
+				"namespace", r.layout.namespace, "error", err)
+			return endings{revision: probe.Header.GetRevision()}, nil
+		}
+
+		// If ctx ends, the next probe reports it.
+		_ = store.Sleep(ctx, backoff.NextAfter(err))
 	}
-	if found, err = r.tryReadEndings(ctx, keys, from, isWanted); err != nil {
-		r.store.Logger().Warn("cannot read the history, so expired instances are removed",
-			"namespace", r.layout.namespace, "error", err)
-		found.revision = probe.Header.GetRevision()
-	}
-	return found, nil
 }
 
 func (r Registry) tryReadEndings(ctx context.Context, keys store.Keys, from int64, isWanted func(string) bool) (endings, error) {
@@ -197,7 +205,11 @@ func (r Registry) tryReadEndings(ctx context.Context, keys store.Keys, from int6
 	}
 
 	roomBytes := r.store.ViewBytesMax() / roomDivisor
-	for batch := range slices.Chunk(ranges, batchServices) {
+	batches := slices.Collect(slices.Chunk(ranges, batchServices))
+	for len(batches) > 0 {
+		batch := batches[0]
+		batches = batches[1:]
+
 		steps := map[string][]*step{}
 		batchBytes := 0
 		all := store.ChangesRequest{Ranges: batch, AgeMax: r.store.KeepExpired() + windowSecondsMax*time.Second}
@@ -215,6 +227,9 @@ func (r Registry) tryReadEndings(ctx context.Context, keys store.Keys, from int6
 		if !last.More {
 			roomBytes -= batchBytes
 			maps.Copy(found.steps, steps)
+		} else if len(batch) > 1 {
+			// One busy service must not cost the others their instances.
+			batches = slices.AppendSeq(batches, slices.Chunk(batch, 1))
 		}
 	}
 	return found, nil
@@ -223,9 +238,15 @@ func (r Registry) tryReadEndings(ctx context.Context, keys store.Keys, from int6
 // scanHistory passes changes to visit for as long as it returns true. The last page has More set if any are left.
 func (r Registry) scanHistory(ctx context.Context, request store.ChangesRequest, visit func(store.Change) bool) (last store.ChangesPage, err error) {
 	for range historyPagesMax {
-		if last, err = r.store.Changes(ctx, request); err != nil {
+		page, err := r.store.Changes(ctx, request)
+		if store.IsTooLarge(err) {
+			break
+		}
+		if err != nil {
 			return last, err
 		}
+
+		last = page
 		if slices.ContainsFunc(last.Changes, func(change store.Change) bool { return !visit(change) }) {
 			break
 		}
@@ -235,7 +256,10 @@ func (r Registry) scanHistory(ctx context.Context, request store.ChangesRequest,
 		request.From = last.Next
 	}
 
-	r.store.Logger().Warn("too many recent changes, so some expired instances are removed", "namespace", r.layout.namespace)
+	// Several ranges are read again, one by one.
+	if len(request.Ranges) == 1 {
+		r.store.Logger().Warn("too many recent changes, so some expired instances are removed", "namespace", r.layout.namespace)
+	}
 	last.More = true
 	return last, nil
 }

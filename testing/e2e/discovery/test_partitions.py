@@ -109,17 +109,17 @@ def test_r_18_no_request_fails_while_all_instances_are_cut_off(stage, guide, fla
     lists.assert_no_failure("Consul's API")
 
 
-def put(stage, key, port, lease=0, health="UP"):
-    record = {"Addr": f"127.0.0.1:{port}", "Metadata": {"health": health}}
+def put(stage, key, port, lease=0, health="UP", padding_bytes=0):
+    record = {"Addr": f"127.0.0.1:{port}", "Metadata": {"health": health}, "Padding": "x" * padding_bytes}
     stage.store.put(f"services/default/{key}", json.dumps(record), lease=lease)
 
 
-def let_expire(stage, *keys):
+def let_expire(stage, *keys, padding_bytes=0):
     """Registers instances on the ports from 1, shows them to the agent, and waits until their lease has run out."""
     lease = stage.cli("lease", "grant", "4").split()[1]
     keeper = stage.start("keeper", *stage.client, "lease", "keep-alive", lease)
     for port, key in enumerate(keys, 1):
-        put(stage, key, port, int(lease, 16))
+        put(stage, key, port, int(lease, 16), padding_bytes=padding_bytes)
     assert passing(stage, "api", "&consistent")
     kill(keeper)
     until(lambda: not stage.cli("get", f"services/default/{keys[0]}"))
@@ -143,6 +143,20 @@ def test_r_18_only_callers_see_expired_instances_and_only_until_they_are_replace
     if not flags:
         put(stage, "other/same-address", 3)
         until(lambda: passing(stage, "unasked") == [])
+
+
+def test_r_18_a_service_with_too_much_history_empties_no_other(stage, monkeypatch):
+    monkeypatch.setenv("FOLKMOOT_MAX_VIEW_BYTES", str(1 << 20))
+    stage.start_agent()
+    let_expire(stage, "api/a", *(f"busy/{name}" for name in "abcde"), padding_bytes=60 << 10)
+    template = stage.write("names.j2", "<{% for name in services() %}{{ name }}{% endfor %}>")
+    assert "<api>" in stage.cli("render", f"{template}:{stage.folder}/names", "--dry-run")
+    assert passing(stage, "api", "&consistent") == ["a"]
+
+    # The guide removes a dead instance with this command.
+    with pytest.raises(subprocess.CalledProcessError):
+        stage.cli("registry", "register", "api", "127.0.0.1:1", "--weight", "0", "--", "false")
+    assert passing(stage, "api", "&consistent") == []
 
 
 @pytest.mark.parametrize(

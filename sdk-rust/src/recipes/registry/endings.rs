@@ -1,6 +1,6 @@
 //! Asks the store's history how instances have ended, which a watch doesn't say.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -8,15 +8,20 @@ use tokio::time::Instant;
 use super::expiry::{self, Step, TTL_MAX};
 use super::instance::Instance;
 use super::layout::Layout;
+use crate::backoff::Backoff;
 use crate::client::Client;
 use crate::error::Result;
 use crate::history::{ChangeFilter, KeyChange};
 use crate::kv::{Get, Keys};
+use crate::outage::is_outage;
+use crate::runtime;
 
 /// Services whose changes are requested together.
 const BATCH_SERVICES: usize = 64;
 /// Limit of the pages for one batch, and for the search for expiries.
 const PAGES_MAX: usize = 8;
+/// Limit of the attempts to read a history that is unavailable while the records are not.
+const ATTEMPTS_MAX: usize = 5;
 /// The steps, and the expired instances of a view, may each take this part of the view's limit: a quarter.
 pub(super) const ROOM_DIVISOR: usize = 4;
 
@@ -67,21 +72,31 @@ impl EndingReader {
         if self.keep.is_zero() {
             return Ok(Endings::default());
         }
-        match Box::pin(self.try_read(from, is_wanted)).await {
-            Ok(endings) => return Ok(endings),
-            Err(error) if error.is_unsupported_by_store() => {
+
+        let mut backoff = Backoff::default();
+        let mut attempts = 0;
+        loop {
+            let error = match Box::pin(self.try_read(from, is_wanted)).await {
+                Ok(endings) => return Ok(endings),
+                Err(error) => error,
+            };
+            if error.is_unsupported_by_store() {
                 self.keep = Duration::ZERO;
                 return Ok(Endings::default());
             }
-            Err(_) => {}
-        }
 
-        let probe = Box::pin(self.client.get(Get::new(self.keys.clone()).keys_only().limit(1))).await?;
-        Ok(Box::pin(self.try_read(from, is_wanted)).await.unwrap_or_else(|error| {
-            let namespace = self.layout.namespace();
-            tracing::warn!(%error, namespace, "cannot read the history, so expired instances are removed");
-            Endings { revision: probe.header.revision, ..Endings::default() }
-        }))
+            let probe = Box::pin(self.client.get(Get::new(self.keys.clone()).keys_only().limit(1))).await?;
+            attempts += 1;
+            // Any error gets a second attempt, because its cause may have ended just before the probe.
+            if attempts == ATTEMPTS_MAX || (attempts > 1 && !is_outage(&error)) {
+                let namespace = self.layout.namespace();
+                tracing::warn!(%error, namespace, "cannot read the history, so expired instances are removed");
+                return Ok(Endings { revision: probe.header.revision, ..Endings::default() });
+            }
+
+            let handle = self.client.connections()?.handle.clone();
+            runtime::within(&handle, backoff.wait_after(&error)).await;
+        }
     }
 
     async fn try_read(&self, from: i64, is_wanted: &(dyn Fn(&str) -> bool + Sync)) -> Result<Endings> {
@@ -102,7 +117,8 @@ impl EndingReader {
         let all =
             ChangeFilter { age_max: self.keep + TTL_MAX, only_deletions: false, value_bytes_max: u32::MAX };
         let mut room_bytes = self.client.view_bytes_max()? / ROOM_DIVISOR;
-        for batch in ranges.chunks(BATCH_SERVICES) {
+        let mut batches: VecDeque<_> = ranges.chunks(BATCH_SERVICES).collect();
+        while let Some(batch) = batches.pop_front() {
             let mut steps = BTreeMap::<_, Vec<_>>::new();
             let mut bytes = 0;
             let scan = self.scan(batch, 0, all, |change| {
@@ -116,6 +132,9 @@ impl EndingReader {
             if scan.await?.is_complete {
                 room_bytes -= bytes;
                 endings.steps.extend(steps);
+            } else if batch.len() > 1 {
+                // One busy service must not cost the others their instances.
+                batches.extend(batch.chunks(1));
             }
         }
         Ok(endings)
@@ -141,7 +160,8 @@ impl EndingReader {
             cursor = page.next;
         }
 
-        if !scan.is_complete {
+        // Several ranges are read again, one by one.
+        if !scan.is_complete && ranges.len() == 1 {
             let namespace = self.layout.namespace();
             tracing::warn!(namespace, "too many recent changes, so some expired instances are removed");
         }

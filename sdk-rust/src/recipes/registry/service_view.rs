@@ -229,6 +229,7 @@ impl ServiceView {
         }
         emptied.retain(|service| is_empty(service));
         if !emptied.is_empty() && self.endings.revision < change.revision {
+            // The answer also serves the deletions that are still queued, whose services are not empty yet.
             self.endings = reader.read(change.revision, &|_| true).await?;
         }
         Ok(emptied)
