@@ -43,6 +43,7 @@ fn fault<T>(text: impl Into<String>) -> OpResult<T> {
 }
 
 /// A resource that outlives the operation that opened it.
+#[allow(clippy::large_enum_variant, reason = "each resource is in an `Arc` of its own")]
 enum Resource {
     Lock(Guard),
     Lead(Leadership),
@@ -52,7 +53,7 @@ enum Resource {
     Balancer(reg::Balancer),
     Watch(AsyncMutex<Watcher>),
     Observer(AsyncMutex<Observer>),
-    Subscription(Box<AsyncMutex<reg::Subscription>>),
+    Subscription(AsyncMutex<reg::Subscription>),
     Config(AsyncMutex<ConfigWatch<show::Settings>>),
     States(AsyncMutex<folkmoot_client::session::StateWatch>),
 }
@@ -526,11 +527,9 @@ async fn open(actor: &Actor, op: &str, a: Args<'_>) -> OpResult<Option<Resource>
             Resource::Registration(register.open().await?.into())
         }
         "registry.subscribe" => {
-            Resource::Subscription(Box::new(registry()?.subscribe(a.text("service")).await?.into()))
+            Resource::Subscription(registry()?.subscribe(a.text("service")).await?.into())
         }
-        "registry.subscribe_all" => {
-            Resource::Subscription(Box::new(registry()?.subscribe_all().await?.into()))
-        }
+        "registry.subscribe_all" => Resource::Subscription(registry()?.subscribe_all().await?.into()),
         "registry.balancer" => {
             let policy = match a.text("policy") {
                 "weighted_random" => reg::Policy::WeightedRandom,
