@@ -86,7 +86,7 @@ def test_r_18_no_request_fails_while_all_instances_are_cut_off(stage, guide, fla
         if compacts:
             stage.store.put("other", "1")
             stage.store.run("compaction", stage.store.put("other", "2"))
-        own_link.mend()
+        own_link.heal()
 
     end = time.monotonic() + PARTITION_SECONDS
     for link in links.values():
@@ -103,7 +103,7 @@ def test_r_18_no_request_fails_while_all_instances_are_cut_off(stage, guide, fla
     load.settles_on(links)
     assert (stage.metric("instances"), stage.metric("expired_instances")) == (0, len(links))
 
-    links["a"].mend()
+    links["a"].heal()
     load.settles_on("a")
     load.assert_no_failure(f"{guide} {flags}")
     lists.assert_no_failure("Consul's API")

@@ -18,19 +18,19 @@ class Link:
         self._listener = socket.create_server((HOST, 0))
         self._is_closed = False
         self.endpoint = f"{HOST}:{self._listener.getsockname()[1]}"
-        self.mend()
+        self.heal()
         threading.Thread(target=self._accept, daemon=True).start()
 
     def cut(self, manner: str, seconds: float) -> None:
         """With `silence`, holds all bytes back for this time. With `reset`, closes all connections instead."""
         self._manner = manner
-        self._mends_at = time.monotonic() + seconds
+        self._heals_at = time.monotonic() + seconds
 
-    def mend(self) -> None:
+    def heal(self) -> None:
         self.cut("silence", 0)
 
     def is_cut(self) -> bool:
-        return time.monotonic() < self._mends_at
+        return time.monotonic() < self._heals_at
 
     def close(self) -> None:
         self._is_closed = True

@@ -228,7 +228,7 @@ class Scenario:
         self.start(instances)
         self.until("readers start from their disks", lambda: all(one.life.is_established for one in instances))
         for instance in instances:
-            instance.link.mend()
+            instance.link.heal()
 
     def toggle_backend(self) -> None:
         if self.backend:
