@@ -456,6 +456,12 @@ impl History {
         ranges
     }
 
+    /// Returns the object with the newest state that can be restored.
+    pub(super) fn newest_restorable(&self) -> Option<Object> {
+        let ends = self.ranges().into_iter().map(|range| range.last);
+        ends.max_by_key(|last| (last.point.index, last.time_ms))
+    }
+
     /// Returns the change files whose predecessor is missing.
     pub fn gaps(&self) -> impl Iterator<Item = &Object> {
         let points: BTreeSet<_> = self.objects.iter().map(|object| object.point).collect();

@@ -7,7 +7,7 @@ use super::instruments::{Counter, Gauge};
 pub struct BackupMetrics {
     /// Time of the newest full backup, in milliseconds since 1970.
     pub full_ms: Gauge,
-    /// Time up to which all writes are in the destination, in milliseconds since 1970.
+    /// Time of the newest state that the backups can restore, in milliseconds since 1970.
     pub current_ms: Gauge,
     /// Failed attempts.
     pub failures: Counter,

@@ -15,6 +15,7 @@ OFTEN = "--backup-changes-interval=100ms"
 # Only `backup now`, a start and a change of users then end a change file.
 RARELY = "--backup-changes-interval=1h"
 FAILURES = "folkmoot_backup_failures_total"
+CURRENT = 'folkmoot_backup_last_success_timestamp_seconds{kind="changes"}'
 
 
 @pytest.fixture
@@ -310,6 +311,29 @@ def test_backups_that_vanish_are_written_again(site, url):
     (site.folder / "backups").rename(site.folder / "gone")
     saved(site, url, member.put("key", "4"))
     assert metric(member, FAILURES) > 0 and restored(site, url).keys() == member.keys()
+
+
+@pytest.mark.parametrize("kind, position", [("changes", 0), ("changes", -1), ("full", 0)])
+def test_a_deleted_file_ends_the_restorable_time_until_the_leader_has_closed_the_gap(site, url, kind, position):
+    member = site.member().start("--backup-to", url, OFTEN)
+    saved(site, url, 1)
+    for value in "123":
+        revision = saved(site, url, member.put("key", value))
+
+    # The leader can't write a backup while the place for its temporary files is away.
+    scratch = member.data_dir / "member/tmp"
+    moved = scratch.rename(site.folder / "moved")
+    files(site, kind)[position].unlink()
+    ranges = histories(site, url)[0]["restorable"]
+    restorable_ms = ranges[-1]["last"]["time_ms"] if ranges else 0
+    until(lambda: round(metric(member, CURRENT) * 1000) == restorable_ms)
+    report = json.loads(member.run("inspect", "-w=json", fails=True))
+    assert report["backups"]["currentTimeMs"] == restorable_ms
+
+    moved.rename(scratch)
+    saved(site, url, revision)
+    expect(member, "sound")
+    assert restored(site, url).keys() == member.keys()
 
 
 def test_a_restore_to_a_time_works_before_all_founders_have_started(site, url):

@@ -3,6 +3,7 @@
 //! Each round takes one view of the engine, and uploads the changes since the round before. If a full backup is due, it
 //! is written from the same view, so that the change files before and after it fit. Rounds go on during its upload.
 
+mod audit;
 mod last_round;
 
 use std::fs::File;
@@ -40,8 +41,6 @@ const POLL: Duration = Duration::from_millis(50);
 const ROUND_INTERVAL: Duration = Duration::from_secs(10);
 /// A round counts as failed each time that it lasts this long. A call to a network file system cannot be cancelled.
 const ROUND_TIME_MAX: Duration = Duration::from_secs(60);
-/// Time after which a round lists the destination again, to find a history that supersedes this one.
-const LIST_INTERVAL: Duration = Duration::from_secs(50);
 /// A backup from further in the future was written under a wrong clock, and does not postpone the next one.
 const CLOCK_SKEW_MS: i64 = 60_000;
 /// A failed full backup is followed by a pause of this multiple of its duration, so that futile attempts take at most a
@@ -92,6 +91,8 @@ struct Cursor {
     base: Option<Object>,
     /// Leases and users in that state, if this leader has read them.
     tables: Option<WriteBatch>,
+    /// The newest state that can be restored, with the last time at which it is known to have been current.
+    restorable: Option<Object>,
     /// Time of the newest full backup.
     full_ms: i64,
     /// The newest history that supersedes this one.
@@ -119,11 +120,13 @@ pub(crate) struct Schedule {
     settings: Backups,
     /// `None` if the next round must list the destination.
     cursor: Option<Cursor>,
-    listed_at: Instant,
+    /// The state that this leader reports as restorable, unless an audit has failed since.
+    reported: Option<Point>,
+    next_audit_at: Instant,
     /// Name of the history of the previous round. The [`LastRound`] continues it.
     history: Arc<Mutex<String>>,
     upload: Option<Upload>,
-    /// Set after a full backup has failed: the time of the next attempt.
+    /// Set after a full backup has failed or a file was lost: the time of the next full backup.
     retry_at: Option<Instant>,
     /// The backups of a superseded history go on, but count as failing: no restore would select them by itself.
     is_superseded: bool,
@@ -155,7 +158,8 @@ impl Schedule {
             repository,
             settings: settings.clone(),
             cursor: None,
-            listed_at: Instant::now(),
+            reported: None,
+            next_audit_at: Instant::now(),
             history: Arc::default(),
             upload: None,
             retry_at: None,
@@ -189,6 +193,13 @@ impl Schedule {
                 term = current_term;
                 // Another leader may have written backups meanwhile, so list the destination again.
                 self.cursor = None;
+                self.reported = None;
+                next_round_at = Instant::now();
+            }
+            if let Err(error) = watched(&node, self.audit_if_due(&node)).await {
+                fail(&node, &error, Vec::new());
+                self.cursor = None;
+                self.reported = None;
                 next_round_at = Instant::now();
             }
             // Changes of users have neither revision nor time, so a file of their own records when they happened.
@@ -216,7 +227,11 @@ impl Schedule {
                     let is_failing = self.retry_at.is_some() || self.is_superseded;
                     node.counters().backups.failing.set(is_failing.into());
                 }
-                Err(error) => fail(&node, &error, requests),
+                Err(error) => {
+                    fail(&node, &error, requests);
+                    // The cause may be a lost file.
+                    self.next_audit_at = Instant::now();
+                }
             }
 
             // Keep the rows above the saved revision from garbage collection. Otherwise a compaction would end the
@@ -258,34 +273,34 @@ impl Schedule {
         }
     }
 
-    /// Checks that the base of `cursor` still exists. Returns a listing if one is due, and otherwise no histories.
-    async fn check_destination(&mut self, cursor: Option<&mut Cursor>) -> Result<Vec<History>> {
+    /// Checks that the base of `cursor` still exists, and returns no histories. Without a cursor, returns a listing.
+    async fn check_destination(&self, cursor: Option<&Cursor>) -> Result<Vec<History>> {
+        let repository = Arc::clone(&self.repository);
+        let Some(cursor) = cursor else { return on_thread(move || repository.list()).await };
+
         // An upload ends with the deletion of old backups, and then with a new listing.
         if self.upload.is_none()
-            && let Some(cursor) = &cursor
             && let Some(base) = cursor.base
         {
             let path = cursor.history.path(base);
-            let repository = Arc::clone(&self.repository);
             on_thread(move || repository.check_exists(&path)).await?;
         }
-        if cursor.is_some() && self.listed_at.elapsed() < LIST_INTERVAL {
-            return Ok(Vec::new());
-        }
+        Ok(Vec::new())
+    }
 
-        let repository = Arc::clone(&self.repository);
-        let listing = on_thread(move || repository.list()).await?;
-        self.listed_at = Instant::now();
-        if let Some(cursor) = cursor {
-            cursor.successor = newest_successor(&cursor.history, &listing);
-        }
-        Ok(listing)
+    /// Publishes the newest state that can be restored, in the metrics and the status.
+    fn report(&mut self, node: &NodeHandle, restorable: Option<Object>) {
+        self.reported = restorable.map(|object| object.point);
+        // A backup that was written under a wrong clock doesn't have the writes of the future.
+        let now_ms = jiff::Timestamp::now().as_millisecond();
+        let time_ms = restorable.map_or(0, |object| object.time_ms.min(now_ms));
+        node.counters().backups.current_ms.set(time_ms.max(0).unsigned_abs());
     }
 
     /// Uploads a change file, and begins a full backup if one is due. That backup then takes over `requests`.
     async fn round(&mut self, node: &NodeHandle, requests: &mut Vec<BackupRequest>) -> Result<()> {
-        let mut cursor = self.cursor.take();
-        let listing = self.check_destination(cursor.as_mut()).await?;
+        let cursor = self.cursor.take();
+        let listing = self.check_destination(cursor.as_ref()).await?;
 
         // A member without a quorum would save old data. The view then also includes all that the listing has.
         node.read_index().await.map_err(|error| crate::wire::status(error).message().to_owned())?;
@@ -334,7 +349,12 @@ impl Schedule {
         let repository = Arc::clone(&self.repository);
         let metrics = &node.counters().backups;
         metrics.full_ms.set(cursor.full_ms.unsigned_abs());
-        let cursor = on_thread(move || {
+        // A new listing may have less than was reported, and the upload that makes up for it may fail.
+        let is_confirmed = cursor.restorable.is_some_and(|object| self.reported == Some(object.point));
+        if !is_confirmed {
+            self.report(node, cursor.restorable);
+        }
+        let mut cursor = on_thread(move || {
             repository.mark(&mut cursor.history, &marks, cluster)?;
             if let Some(changes) = changes {
                 repository.upload(&cursor.history, changes)?;
@@ -343,9 +363,9 @@ impl Schedule {
         })
         .await?;
 
-        let is_current_state_saved = cursor.last.is_some();
-        if is_current_state_saved {
-            metrics.current_ms.set(time_ms.unsigned_abs());
+        if let Some(last) = cursor.last {
+            cursor.restorable = Some(Object { time_ms, ..last });
+            self.report(node, cursor.restorable);
         }
         self.cursor = Some(cursor);
 
@@ -379,7 +399,10 @@ impl Schedule {
                 tracing::info!(name, revision, bytes, took = ?began.elapsed(), "saved a full backup");
                 let metrics = &node.counters().backups;
                 metrics.full_ms.set(time_ms.unsigned_abs());
-                metrics.current_ms.set(metrics.current_ms.get().max(time_ms.unsigned_abs()));
+                // Rounds may have gone further during the upload.
+                if self.reported.is_none() || time_ms.unsigned_abs() >= metrics.current_ms.get() {
+                    self.report(node, Some(object));
+                }
                 metrics.failing.set(self.is_superseded.into());
                 if let Err(error) = pruned {
                     fail(node, &error, Vec::new());
@@ -720,12 +743,18 @@ impl Cursor {
             _ => None,
         };
 
-        let objects = std::mem::take(&mut history.objects);
-        let times = objects.into_iter().filter(Object::is_full).map(|full| full.time_ms);
-        // A backup from the future was written under a wrong clock, and must not postpone the next one.
-        let full_ms = times.filter(|time_ms| *time_ms <= now_ms + CLOCK_SKEW_MS).max().unwrap_or(0);
-        Ok(Self { history, last, base: chain.first().copied(), tables: None, full_ms, successor })
+        let restorable = history.newest_restorable();
+        let full_ms = newest_full_ms(&history, now_ms);
+        history.objects = Vec::new();
+        Ok(Self { history, last, base: chain.first().copied(), tables: None, restorable, full_ms, successor })
     }
+}
+
+/// Returns the time of the newest full backup; 0 for none.
+fn newest_full_ms(history: &History, now_ms: i64) -> i64 {
+    let times = history.objects.iter().filter(|object| object.is_full()).map(|full| full.time_ms);
+    // A backup from the future was written under a wrong clock, and must not postpone the next one.
+    times.filter(|time_ms| *time_ms <= now_ms + CLOCK_SKEW_MS).max().unwrap_or(0)
 }
 
 impl Repository {

@@ -95,8 +95,8 @@ fn not_saved(cluster: &Cluster) -> Option<Advice> {
     if backup.failing {
         let label = leader.label();
         let problem = format!(
-            "backups fail ({saved}): the destination needs repair, or has another history with writes that \
-             this cluster may lack; the log of {label} has the reason"
+            "backups fail ({saved}): the log of {label} has the reason, such as a destination that fails, has lost \
+             a file, or has another history with writes that this cluster may lack"
         );
         return Some(Advice::new(Check::BackupFails, problem, FirstStep::BackUp));
     }
