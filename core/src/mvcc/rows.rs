@@ -118,7 +118,7 @@ pub(super) fn escape(buf: &mut Vec<u8>, key: &[u8]) {
 }
 
 /// Decodes an escaped key, including its terminator, into `key`.
-fn unescape(escaped: &[u8], key: &mut Vec<u8>) -> Result<(), Fatal> {
+pub(super) fn unescape(escaped: &[u8], key: &mut Vec<u8>) -> Result<(), Fatal> {
     key.clear();
     let mut rest = escaped;
     while let Some(zero) = rest.iter().position(|byte| *byte == 0) {

@@ -9,7 +9,7 @@ use super::reader::Reader;
 use super::rows::{self, IdxRow, REVISION_BYTES, Version};
 use crate::env::{Engine, Family, ScanStep};
 use crate::error::Fatal;
-use crate::types::Revision;
+use crate::types::{KeyRange, Revision};
 
 /// Index rows that a slice may pass over for each row of its budget. They are cheap, because no value is read.
 const SKIPS_PER_ROW: usize = 16;
@@ -83,6 +83,19 @@ pub struct Window {
 }
 
 impl Reader {
+    /// Returns the share of the live keys that come before a row of the index, from 0 to 1; 0 for a malformed row key.
+    pub fn share_of_keys_before(&self, row_key: &[u8]) -> f64 {
+        let escaped = &row_key[..row_key.len().saturating_sub(REVISION_BYTES)];
+        let mut key = Vec::new();
+        if rows::unescape(escaped, &mut key).is_err() {
+            return 0.0;
+        }
+
+        let state = self.shared.state.read();
+        let before = state.tree.len() - state.tree.count(&KeyRange::From(key.into()));
+        before as f64 / state.tree.len().max(1) as f64
+    }
+
     /// Runs `read`, and returns its result if the engine had all rows of the window during the whole call.
     pub(crate) fn with_rows<T>(&self, window: Window, read: impl FnOnce(&dyn Engine) -> T) -> Option<T> {
         let epoch_if_complete = || {

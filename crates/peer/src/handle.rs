@@ -13,7 +13,7 @@ use crate::event::{Event, Flow, PeerMember, SnapshotToSend};
 use crate::handshake::ClusterInfo;
 use crate::listener::PeerListener;
 use crate::shared::{Peer, Shared};
-use crate::snapshot::{SnapshotError, clear_stale, discard};
+use crate::snapshot::{SnapshotError, SnapshotProgress, clear_stale, discard};
 use crate::warnings::Subject;
 use crate::{listener, outbound, snapshot};
 
@@ -127,6 +127,11 @@ impl PeerHandle {
     /// [`Event::SnapshotSent`] reports the outcome, exactly once. After [`Self::shutdown`] the call has no effect.
     pub fn send_snapshot(&self, to: MemberId, snapshot: SnapshotToSend) {
         snapshot::send(&self.shared, to, snapshot);
+    }
+
+    /// Returns the progress of the snapshots that this member is sending or receiving.
+    pub fn snapshot_progress(&self) -> Vec<SnapshotProgress> {
+        self.shared.transfers.running()
     }
 
     /// Returns when the current connection to a peer was established; `None` without a connection.

@@ -20,7 +20,7 @@ use crate::handshake::{ClusterInfo, Hello, ProbeResponse, Refusal, Welcome};
 use crate::outbox::Outbox;
 use crate::pending::PendingHandshakes;
 use crate::roster::Roster;
-use crate::snapshot::{Outgoing, Staging};
+use crate::snapshot::{Outgoing, Staging, Transfers};
 use crate::tasks::Tasks;
 use crate::warnings::Warnings;
 
@@ -199,6 +199,7 @@ pub(crate) struct Shared {
     /// Accepted connections that have not finished their handshake.
     pub handshakes: PendingHandshakes,
     pub snapshots_sent: Semaphore,
+    pub transfers: Transfers,
     unreachable: Mutex<BTreeSet<MemberId>>,
     unreachable_changed: Notify,
     on_event: Box<OnEvent>,
@@ -228,6 +229,7 @@ impl Shared {
             state: Mutex::new(state),
             handshakes: PendingHandshakes::default(),
             snapshots_sent: Semaphore::new(config.snapshots_sent_at_once),
+            transfers: Transfers::default(),
             unreachable: Mutex::default(),
             unreachable_changed: Notify::new(),
             on_event,

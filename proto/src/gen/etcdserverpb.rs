@@ -1290,6 +1290,40 @@ pub struct Vitals {
     /// The issuers of --issuers-file.
     #[prost(message, repeated, tag = "14")]
     pub issuers: ::prost::alloc::vec::Vec<IssuerStatus>,
+    /// The snapshots that it is sending or receiving.
+    #[prost(message, repeated, tag = "20")]
+    pub snapshots: ::prost::alloc::vec::Vec<SnapshotTransfer>,
+    /// Its values of the settings that all members must share.
+    #[prost(message, repeated, tag = "21")]
+    pub settings: ::prost::alloc::vec::Vec<SharedSetting>,
+}
+/// Progress of a snapshot on its way between two members. Only in Folkmoot.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SnapshotTransfer {
+    /// Id of the sending member.
+    #[prost(uint64, tag = "1")]
+    pub sender: u64,
+    /// Id of the receiving member.
+    #[prost(uint64, tag = "2")]
+    pub receiver: u64,
+    /// Bytes transferred so far. Once all have arrived, the receiver verifies them.
+    #[prost(uint64, tag = "3")]
+    pub bytes: u64,
+    #[prost(uint64, tag = "4")]
+    pub total_bytes: u64,
+    /// When the transfer started or last resumed, in milliseconds since 1970.
+    #[prost(int64, tag = "5")]
+    pub started_time_ms: i64,
+}
+/// A setting that all members must share. Only in Folkmoot.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SharedSetting {
+    /// The flag, such as "--election-timeout".
+    #[prost(string, tag = "1")]
+    pub flag: ::prost::alloc::string::String,
+    /// The value in effect, or a hash of it if not every user may see it. Never a secret.
+    #[prost(string, tag = "2")]
+    pub value: ::prost::alloc::string::String,
 }
 /// The keys of a trusted issuer on one member. Only in Folkmoot.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1324,6 +1358,9 @@ pub struct ScrubStatus {
     /// Slices of leases or users that changed too often for the last pass to compare them.
     #[prost(uint64, tag = "5")]
     pub skipped_slices: u64,
+    /// Estimated progress of the running pass; absent between two passes.
+    #[prost(uint32, optional, tag = "10")]
+    pub percent: ::core::option::Option<u32>,
 }
 /// The used part of a limit. Only in Folkmoot.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1387,7 +1424,7 @@ pub struct BackupStatus {
     /// Time of the newest full backup, in milliseconds since 1970; 0 for none.
     #[prost(int64, tag = "1")]
     pub full_time_ms: i64,
-    /// Time up to which all writes are in the destination; 0 for none.
+    /// Time of the newest state that the backups can restore; 0 for none.
     #[prost(int64, tag = "2")]
     pub current_time_ms: i64,
     /// Whether the last attempt has failed. The log of the leader has the reason.

@@ -21,6 +21,7 @@ mod maintenance;
 mod managed_login;
 mod recipe;
 mod response_stream;
+mod shared_settings;
 mod snapshot;
 mod upgrade;
 mod user_changes;

@@ -2,10 +2,12 @@
 //! metrics, so that both judge the same facts.
 
 use folkmoot_core::command::newest_entry_format;
-use folkmoot_proto::etcdserverpb::{CertificateExpiry, LimitUsage, TlsStatus, Vitals};
+use folkmoot_peer::SnapshotProgress;
+use folkmoot_proto::etcdserverpb::{CertificateExpiry, LimitUsage, SnapshotTransfer, TlsStatus, Vitals};
 use folkmoot_storage::DiskSpace;
 use folkmoot_tls::{Expiry, TlsState};
 
+use super::shared_settings::shared_settings;
 use crate::member::NodeHandle;
 use crate::upkeep::state_memory_percent;
 
@@ -39,6 +41,18 @@ pub fn vitals(node: &NodeHandle) -> Vitals {
         newest_format: newest_entry_format(),
         scrub: node.counters().scrub.lock().clone(),
         issuers: node.authenticator().issuers().iter().map(|issuer| issuer.status()).collect(),
+        snapshots: node.peers().snapshot_progress().into_iter().map(snapshot_transfer).collect(),
+        settings: shared_settings(node),
+    }
+}
+
+fn snapshot_transfer(progress: SnapshotProgress) -> SnapshotTransfer {
+    SnapshotTransfer {
+        sender: progress.from.0,
+        receiver: progress.to.0,
+        bytes: progress.bytes,
+        total_bytes: progress.total_bytes,
+        started_time_ms: jiff::Timestamp::try_from(progress.started_at).unwrap_or_default().as_millisecond(),
     }
 }
 

@@ -80,7 +80,7 @@ impl Algorithm {
         Self::ALL.iter().map(|(_, name)| *name).collect::<Vec<_>>().join(", ")
     }
 
-    fn name(self) -> &'static str {
+    pub(super) fn name(self) -> &'static str {
         Self::ALL.iter().find(|(algorithm, _)| *algorithm == self).map_or("", |(_, name)| name)
     }
 

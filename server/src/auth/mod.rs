@@ -167,6 +167,12 @@ impl Authenticator {
         self.issuers.get_or_init(|| issuers);
     }
 
+    /// Returns the value of `--auth-token` without the paths of its keys.
+    pub fn token_kind(&self) -> String {
+        let Some(jwt) = &self.jwt else { return "simple".into() };
+        format!("jwt,sign-method={},ttl={}s", jwt.options.algorithm.name(), jwt.options.ttl.as_secs())
+    }
+
     /// Returns the trusted issuers.
     pub fn issuers(&self) -> &[Arc<Issuer>] {
         self.issuers.get().map_or(&[], Vec::as_slice)

@@ -1,5 +1,6 @@
 //! Settings of scheduled backups.
 
+use std::fmt;
 use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
@@ -101,6 +102,8 @@ pub struct Retention {
     pub(crate) thinned: Vec<Period>,
 }
 
+const UNIT_SECONDS: [(char, i64); 5] = [('s', 1), ('m', 60), ('h', 3600), ('d', 86_400), ('w', 604_800)];
+
 /// A number of units of time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Period {
@@ -112,8 +115,6 @@ pub(crate) struct Period {
 impl Period {
     /// Parses a positive number with an optional unit, such as `24h` or `5`.
     fn parse(text: &str) -> Option<Self> {
-        const UNIT_SECONDS: [(char, i64); 5] =
-            [('s', 1), ('m', 60), ('h', 3600), ('d', 86_400), ('w', 604_800)];
         let positive = |count: &str| count.parse().ok().filter(|count| *count > 0);
 
         for (unit, seconds) in UNIT_SECONDS {
@@ -122,6 +123,22 @@ impl Period {
             }
         }
         Some(Self { count: positive(text)?, unit_ms: None })
+    }
+}
+
+impl fmt::Display for Period {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match UNIT_SECONDS.iter().find(|(_, seconds)| self.unit_ms == Some(seconds * 1000)) {
+            Some((unit, _)) => write!(f, "{}{unit}", self.count),
+            None => write!(f, "{}", self.count),
+        }
+    }
+}
+
+impl fmt::Display for Retention {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}", self.all)?;
+        self.thinned.iter().try_for_each(|period| write!(f, ",{period}"))
     }
 }
 

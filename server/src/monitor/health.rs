@@ -2,6 +2,7 @@
 
 use folkmoot_core::cluster::AlarmKind;
 use folkmoot_core::error::Error;
+use folkmoot_peer::SnapshotProgress;
 use http::{Response, StatusCode, header};
 use serde_json::json;
 
@@ -112,7 +113,7 @@ pub async fn respond_to_probe(
     if probe == Probe::Ready
         && let Some(reason) = closed_to_clients(node)
     {
-        return plain_text(StatusCode::SERVICE_UNAVAILABLE, format!("[-]client_port failed: {reason}\n\n"));
+        return failed_probe(node, format!("[-]client_port failed: {reason}\n"));
     }
 
     let mut lines = String::new();
@@ -139,7 +140,7 @@ pub async fn respond_to_probe(
     }
 
     let mut response = if !all_good {
-        plain_text(StatusCode::SERVICE_UNAVAILABLE, format!("{lines}\n"))
+        failed_probe(node, lines)
     } else if query.verbose {
         plain_text(StatusCode::OK, format!("{lines}ok\n"))
     } else {
@@ -148,6 +149,16 @@ pub async fn respond_to_probe(
     // etcd sets this header even on success.
     response.headers_mut().insert(header::X_CONTENT_TYPE_OPTIONS, NOSNIFF);
     response
+}
+
+/// Responds with the `lines` of the checks, and with the progress of the snapshot that this member is waiting for.
+fn failed_probe(node: &NodeHandle, mut lines: String) -> Response<ResponseBody> {
+    for SnapshotProgress { to, bytes, total_bytes, .. } in node.peers().snapshot_progress() {
+        if to == node.member_id() {
+            lines.push_str(&format!("receiving a snapshot: {bytes} of {total_bytes} bytes\n"));
+        }
+    }
+    plain_text(StatusCode::SERVICE_UNAVAILABLE, format!("{lines}\n"))
 }
 
 /// Returns the reason why the client listeners do not serve. Metrics listeners open before them.

@@ -274,7 +274,7 @@ metrics! {
             out.labelled(&[kind.name], kind.interval_seconds);
         };
     "folkmoot_backup_last_success_timestamp_seconds" Gauge ["kind"]
-        "Time of the newest state in the backups, as of the last time that this member led; 0 for none." =>
+        "Time of the newest state that the backups can restore, as of the last time that this member led; 0 for none." =>
         |view, out| for kind in backup_kinds(view) {
             out.labelled(&[kind.name], kind.last_success_ms as f64 / 1e3);
         };
@@ -357,8 +357,20 @@ metrics! {
         |view, out| if let Some(scrub) = &view.vitals.scrub {
             out.value(scrub.overdue);
         };
+    "folkmoot_scrub_progress_ratio" Gauge [] "Estimated progress of the running pass of the scrub, from 0 to 1. Absent between passes." =>
+        |view, out| if let Some(percent) = view.vitals.scrub.as_ref().and_then(|scrub| scrub.percent) {
+            out.value(f64::from(percent) / 100.0);
+        };
     "folkmoot_settings_unusable" Gauge [] "Settings whose file or address would fail the next start." =>
         |view, out| out.value(view.metrics.next_start.unusable().len());
+    "folkmoot_snapshot_size_bytes" Gauge ["from" "to"] "Size of each snapshot that this member is sending or receiving." =>
+        |view, out| for transfer in view.node.peers().snapshot_progress() {
+            out.labelled(&[&transfer.from.to_string(), &transfer.to.to_string()], transfer.total_bytes);
+        };
+    "folkmoot_snapshot_transferred_bytes" Gauge ["from" "to"] "Bytes transferred so far of each snapshot that this member is sending or receiving." =>
+        |view, out| for transfer in view.node.peers().snapshot_progress() {
+            out.labelled(&[&transfer.from.to_string(), &transfer.to.to_string()], transfer.bytes);
+        };
     "folkmoot_state_corrupt" Gauge [] "Whether this member's state differs from that of the other members." =>
         |view, out| out.value(view.status.corrupt());
     "folkmoot_storage_engine_info" Gauge ["engine"] "Storage engine, as a label." =>

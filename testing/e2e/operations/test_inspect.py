@@ -2,11 +2,15 @@
 
 import contextlib
 import json
+import random
+import re
 import shutil
 import socket
 import subprocess
 import threading
 import time
+import urllib.error
+import urllib.request
 
 import pytest
 from harness import HANG_SECONDS, HOST, ROOT, ErrorResponse, b64, form_cluster, start_all, until
@@ -116,7 +120,7 @@ def test_the_answer_takes_under_five_seconds_however_many_members_hang(site, log
 
 
 @contextlib.contextmanager
-def forwarded(port, target_port):
+def forwarded(port, target_port, throttle=lambda data: None):
     """Forwards connections until the end of the block, and then cuts them. Yields the listener."""
     listener = socket.create_server((HOST, port))
     sockets = [listener]
@@ -124,6 +128,7 @@ def forwarded(port, target_port):
     def copy(source, target):
         with contextlib.suppress(OSError):
             while data := source.recv(65536):
+                throttle(data)
                 target.sendall(data)
             target.shutdown(socket.SHUT_WR)
 
@@ -191,6 +196,71 @@ def test_each_step_of_an_unfinished_growth_is_reported(site):
     expect(first, "degraded", "two-voters")
 
 
+def test_a_member_that_receives_its_snapshot_shows_its_progress_and_is_not_called_lost(site):
+    first = site.member().start(NO_SYNC, "--snapshot-catchup-entries=1")
+    for number in range(20):
+        first.put(f"key{number}", random.Random(number).randbytes(1_000_000))
+    _, second = form_cluster([first, site.member()])
+    first.run("member", "add", second.name, "--learner", "--peer-urls", second.peer)
+
+    hidden_port = site.port()
+    second.listen_peer = f"http://{HOST}:{hidden_port}"
+    monitor = f"http://{site.address()}"
+    has_looked = threading.Event()
+    bytes_per_second = 500_000
+
+    def throttle(data):
+        has_looked.wait(len(data) / bytes_per_second)
+
+    def progress():
+        report = json.loads(run_inspect(first, QUICKLY).stdout or "{}")
+        return any(member.get("snapshot", {}).get("bytes") for member in report.get("members", [])) and report
+
+    def readiness():
+        with pytest.raises(urllib.error.HTTPError) as refusal:
+            urllib.request.urlopen(f"{monitor}/readyz")
+        return refusal.value.read().decode()
+
+    with forwarded(int(second.peer.rpartition(":")[2]), hidden_port, throttle):
+        second.launch("--initial-cluster-state=existing", "--listen-metrics-urls", monitor)
+        advice = str(until(progress)["attention"])
+        assert "is receiving a snapshot" in advice and "member remove" not in advice
+        until(lambda: re.search("receiving a snapshot: [1-9]", readiness()))
+        assert re.search(rb"folkmoot_snapshot_transferred_bytes{.*} [1-9]", first.request("/metrics"))
+        assert all("snapshot transfer in progress" in member.latest_log() for member in (first, second))
+
+        has_looked.set()
+        expect(first, "degraded", "learner")
+
+
+def test_settings_that_must_agree_are_compared_by_their_effect(site):
+    (site.folder / "key").write_text("hunter2" * 8)
+    issuer = {"name": "ci", "issuer": "https://hunter2.invalid", "audience": "store", "keys-file": "missing"}
+    rules = [{"claims": {"sub": "hunter2"}, "roles": ["reader"]}]
+    (site.folder / "issuers").write_text(json.dumps({"issuers": [issuer | {"rules": rules}]}))
+    different = """--quota-backend-bytes=-1 --compact-near-quota=false --prefix-quotas=hunter2/:keys=1
+        --max-request-bytes=99999 --max-txn-ops=99 --max-txn-depth=2 --max-leases=99 --max-users=99 --max-roles=99
+        --auth-token=jwt,sign-method=HS256,priv-key=key --auth-token-ttl=99 --issuers-file=issuers
+        --election-timeout=1500 --heartbeat-interval=99 --auto-compaction-retention=2h --max-learners=2
+        --strict-reconfig-check=false --feature-gates=LeaseCheckpoint=true
+        --backup-interval=2h --backup-changes-interval=9s --backup-keep=24h,7d""".split()
+
+    first, _, third = members = site.cluster(flags=[f"--backup-to=file://{site.folder}/backups"])
+    for member in members:
+        member.flags += ["--prefix-quotas=a/:keys=1,b/:keys=2", "--auto-compaction-retention=1"]
+    third.flags += ["--prefix-quotas=b/:keys=2,a/:keys=1", "--auto-compaction-retention=60m"]
+    third.flags += [f"--quota-backend-bytes={2 << 30}", "--max-watches=99"]
+    start_all(members)
+    expect(first, "sound")
+
+    third.stop()
+    third.start(*different)
+    problems = expect(first, "degraded", "settings issuer-keys").splitlines()
+    text = "\n".join(problem for problem in problems if problem.startswith("members differ"))
+    assert set(re.findall(r"differ in (\S+)", text)) == {flag.partition("=")[0] for flag in different}
+    assert "1500 on m3" in text and "hunter2" not in text
+
+
 def test_one_member_cannot_respond_for_the_others(site):
     members = site.cluster()
     start_all(members, "--advertise-client-urls", members[0].url)
@@ -232,6 +302,24 @@ def test_a_wrong_clock_is_reported(site):
 
 
 # Data and space.
+
+
+def test_a_scrub_shows_its_progress(site):
+    member = site.member().start(NO_SYNC)
+    for batch in range(60):
+        member.call("kv/txn", success=[{"request_put": {"key": b64(f"{batch}/{number}")}} for number in range(128)])
+    member.stop()
+    member.start("--scrub-interval=1ms")
+    quarters = set()
+
+    def has_seen_each_quarter():
+        ratios = re.findall(rb"^folkmoot_scrub_progress_ratio (.*)", member.request("/metrics"), re.M)
+        quarters.update(int(4 * float(ratio)) for ratio in ratios)
+        return quarters == {0, 1, 2, 3}
+
+    until(has_seen_each_quarter)
+    until(lambda: "(current pass: " in member.run("inspect"))
+    until(lambda: "scrub in progress" in member.latest_log())
 
 
 def test_an_alarm_fails_the_cluster(site):

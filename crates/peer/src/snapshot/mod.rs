@@ -26,11 +26,14 @@
 
 mod offer;
 mod pace;
+mod progress;
 mod receive;
 mod send;
 mod source;
 mod staging;
 
+pub use progress::SnapshotProgress;
+pub(crate) use progress::Transfers;
 pub(crate) use receive::receive;
 pub(crate) use send::{Outgoing, send};
 pub(crate) use staging::{Staging, clear_stale, discard};

@@ -117,12 +117,14 @@ fn write(
     }
     // Ignore send errors on `prepared` and `ended`: they only mean that the connection has ended.
     let preparation = staging::prepare(&mut slot, &shared.config, offered);
-    let goes_on = matches!(preparation, Ok(OfferResponse::Resume(_)));
-    let _ = prepared.send(preparation);
-    if !goes_on {
+    let Ok(OfferResponse::Resume(have)) = &preparation else {
+        let _ = prepared.send(preparation);
         return;
-    }
-    let taken = staging::take(&mut slot, &shared.config, offered, &mut parts);
+    };
+    let mut tracker = shared.transfers.track(offered.from, shared.me.member, &offered.offer.files, have);
+    let _ = prepared.send(preparation);
+
+    let taken = staging::take(&mut slot, &shared.config, offered, &mut parts, &mut tracker);
     let response = match taken {
         Ok(None) => return,
         Ok(Some(dir)) => {

@@ -9,8 +9,9 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::sleep;
 
 use super::SnapshotError;
-use super::offer::{FileEntry, FileProgress, Offer, decode_resume};
+use super::offer::{CHUNK_HEADER_BYTES, FileEntry, FileProgress, Offer, decode_resume};
 use super::pace::Pace;
+use super::progress::Tracker;
 use super::source::{self, Piece};
 use crate::backoff::Backoff;
 use crate::codec::Malformed;
@@ -189,11 +190,12 @@ impl Transfer<'_> {
             other => return Err(ConnectionError::Unexpected(other).into()),
         };
         self.note_progress(&have);
+        let tracker = self.shared.transfers.track(self.shared.me.member, self.peer.id, &self.files, &have);
         let pieces = self.read_ahead(have);
         tokio::select! {
             biased;
             accepted = wait_for_acceptance(&mut reader) => accepted,
-            error = write(&mut writer, pieces, &mut self.pace) => Err(error),
+            error = write(&mut writer, pieces, &mut self.pace, tracker) => Err(error),
         }
     }
 
@@ -228,6 +230,7 @@ async fn write(
     writer: &mut FrameWriter,
     mut pieces: mpsc::Receiver<Piece>,
     pace: &mut Pace,
+    mut tracker: Tracker,
 ) -> SnapshotError {
     loop {
         let (kind, payload) = match writer.keep_alive_during(pieces.recv()).await {
@@ -238,6 +241,9 @@ async fn write(
         writer.keep_alive_during(pace.wait(payload.len())).await;
         if let Err(error) = writer.send(kind, &payload).await {
             return ConnectionError::Io(error).into();
+        }
+        if kind == Kind::Chunk {
+            tracker.advance(payload.len() - CHUNK_HEADER_BYTES);
         }
         if kind == Kind::Done {
             match writer.keep_alive().await {}

@@ -20,6 +20,7 @@ use xxhash_rust::xxh3::Xxh3;
 
 use super::CHUNK_BYTES;
 use super::offer::{FileProgress, Offer, Part, whole_hash};
+use super::progress::Tracker;
 use crate::config::PeerConfig;
 use crate::handshake::Refusal;
 
@@ -155,9 +156,10 @@ pub(super) fn take(
     config: &PeerConfig,
     offered: &OfferedSnapshot,
     parts: &mut mpsc::Receiver<Part>,
+    tracker: &mut Tracker,
 ) -> Result<Option<PathBuf>, Refusal> {
     let Some(partial) = slot.partial.as_mut() else { return Ok(None) };
-    let mut writer = Writer { partial, offered, open: None };
+    let mut writer = Writer { partial, offered, tracker, open: None };
     let taken = writer.take_all(&config.staging_dir, parts);
     match taken {
         Ok(None) => Ok(None),
@@ -187,6 +189,7 @@ pub(super) fn take(
 struct Writer<'a> {
     partial: &'a mut PartialSnapshot,
     offered: &'a OfferedSnapshot,
+    tracker: &'a mut Tracker,
     open: Option<OpenFile>,
 }
 
@@ -226,6 +229,7 @@ impl Writer<'_> {
         }
         open.file.write_all(bytes).map_err(|error| io_failure("write a file", error))?;
         open.written_bytes += bytes.len() as u64;
+        self.tracker.advance(bytes.len());
         if open.written_bytes - self.partial.files[index].durable_bytes >= SYNC_BYTES {
             open.file.sync_data().map_err(|error| io_failure("sync a file", error))?;
             self.partial.files[index].durable_bytes = open.written_bytes;

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use folkmoot_core::auth::ROOT;
 use serde::Deserialize;
+use sha2::{Digest as _, Sha256};
 
 use super::rules::Rule;
 use crate::auth::managed::{NAME_RULE, TOKEN_LOGIN, is_valid_name};
@@ -93,6 +94,14 @@ pub fn parse_issuers(text: &[u8]) -> Result<Vec<IssuerSettings>, String> {
 }
 
 impl IssuerSettings {
+    /// Hashes the fields that decide who logs in, and with which roles. Each member may get the keys in its own way.
+    pub(super) fn fingerprint(&self) -> [u8; 32] {
+        let Self { name, url, audience, client_id, scopes, user_claim, max_users, rules, .. } = self;
+        let fields =
+            serde_json::json!([name, url, audience, client_id, scopes, user_claim, max_users, rules]);
+        Sha256::digest(fields.to_string()).into()
+    }
+
     fn check(&self) -> Result<(), String> {
         if !is_valid_name(&self.name) {
             return Err(NAME_RULE.into());

@@ -41,6 +41,8 @@ const IDLE_TIMEOUT: Duration = Duration::from_millis(10);
 pub struct Issuer {
     /// Its entry in the file.
     pub settings: Arc<IssuerSettings>,
+    /// Equal on members that give its tokens the same users and roles.
+    pub fingerprint: [u8; 32],
     /// The certificates of `ca-file`; empty without it.
     pub authorities_pem: String,
     /// Held while a login changes users. An operator's change then waits for at most one login of each issuer.
@@ -70,6 +72,7 @@ impl Issuer {
             keys: Keys::load(Arc::clone(&settings), authorities_pem.as_bytes(), &config.data_dir)?,
             queue: LoginQueue::new(THREADS, config.limits.pending_logins),
             user_change: tokio::sync::Mutex::default(),
+            fingerprint: settings.fingerprint(),
             authorities_pem,
             settings,
         })

@@ -1,13 +1,13 @@
 //! The rules that map the claims of a token to roles.
 
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 /// The claims of a token, or the patterns for them.
 pub type Claims = Map<String, Value>;
 
 /// Roles for each token that matches all of `claims`.
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct Rule {
     claims: Claims,

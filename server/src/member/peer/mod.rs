@@ -23,7 +23,7 @@ use folkmoot_core::node::{Input, SnapshotId, Status};
 use folkmoot_core::types::{ClusterId, LogIndex, MemberId, Term};
 use folkmoot_peer::{
     ClusterInfo, Event, Flow, Identity, MemberInfo, PeerConfig, PeerHandle, PeerListener, PeerMember,
-    PeerTls, Refusal, SnapshotError,
+    PeerTls, Refusal, SnapshotError, SnapshotProgress,
 };
 use folkmoot_storage::{DataDir, EngineKind, EngineSlot, StorageError};
 use folkmoot_tls::Acceptor;
@@ -429,6 +429,11 @@ impl Peers {
             }
             None => inbox.complete(Input::SnapshotSent { to, id, ok: false }),
         }
+    }
+
+    /// Returns the progress of the snapshots that this member is sending or receiving.
+    pub fn snapshot_progress(&self) -> Vec<SnapshotProgress> {
+        self.handle.snapshot_progress()
     }
 
     /// Passes the members and their URLs to the transport.

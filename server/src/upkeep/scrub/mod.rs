@@ -9,6 +9,7 @@
 //! - No repair starts while the leader, whose state it would copy, is known to be damaged.
 
 mod comparison;
+mod progress;
 
 use std::time::Duration;
 
@@ -27,6 +28,7 @@ use crate::limits::{WorkLength, in_background};
 use crate::member::NodeHandle;
 use crate::member::peer::ScrubMessage;
 use comparison::{Comparison, Reply, Verdict};
+use progress::Progress;
 
 /// Delay of the first slice, which leaves the start to the returning clients.
 const START_DELAY: Duration = Duration::from_secs(60);
@@ -73,6 +75,8 @@ struct Record {
     /// Start of the current pass, in milliseconds since 1970; `None` between two passes.
     #[prost(int64, optional, tag = "4")]
     started_ms: Option<i64>,
+    #[prost(message, required, tag = "10")]
+    progress: Progress,
 }
 
 impl Record {
@@ -202,6 +206,9 @@ impl Scrubber {
                 saved_at = Instant::now();
             }
 
+            self.record
+                .progress
+                .advance(part, || self.node.reader().share_of_keys_before(&self.record.start));
             if next.is_none() {
                 self.record.part += 1;
             }
@@ -225,6 +232,7 @@ impl Scrubber {
         let mut suspicion = Suspicion::default();
         while self.epoch == self.node.reader().epoch() {
             self.record.status.overdue = now_ms().saturating_sub(pass.started_ms) > PASS_MS_MAX;
+            self.record.status.percent = Some(self.record.progress.percent);
             self.publish();
 
             let slice = Slice {

@@ -25,6 +25,8 @@ type Attempt<'a> = Shared<LocalBoxFuture<'a, Result<ReachableMember>>>;
 
 /// Time for which `--endpoints` alone are tried for a member, before the URLs that it advertises.
 const HEAD_START: Duration = Duration::from_millis(250);
+/// Time after which a member that is behind is asked again how far it has come.
+const ADVANCE_WITHIN: Duration = Duration::from_millis(500);
 
 /// A member and its responses.
 pub struct MemberReport {
@@ -42,6 +44,8 @@ pub struct MemberReport {
     pub clients: Vec<ClientActivity>,
     /// Whether it could not be queried from here, and so must not count as failed.
     pub is_unknown: bool,
+    /// Whether it was far behind, and has applied more of the log since.
+    pub is_advancing: bool,
 }
 
 /// A member that responds.
@@ -63,6 +67,7 @@ impl MemberReport {
             probe: None,
             clients: Vec::new(),
             is_unknown: false,
+            is_advancing: false,
         }
     }
 
@@ -249,8 +254,25 @@ impl ReachableMember {
 
 /// Probes every reachable member, and queries its key count at `revision` and its busiest clients. If `with_hash` is
 /// set, also requests the hash of its history up to `revision`.
-pub async fn examine(members: &mut [MemberReport], revision: i64, with_hash: bool, deadline: Instant) {
-    join_all(members.iter_mut().map(|member| member.read_state(revision, with_hash, deadline))).await;
+pub async fn examine(cluster: &mut Cluster, revision: i64, with_hash: bool, deadline: Instant) {
+    let behind = Vec::from_iter(cluster.members.iter().map(|member| cluster.is_behind(member)));
+    let examinations = cluster.members.iter_mut().zip(behind).map(|(member, is_behind)| async move {
+        let watched = member.reached.as_ref().ok().filter(|_| is_behind).cloned();
+        let (is_advancing, ()) =
+            tokio::join!(advances(watched, deadline), member.read_state(revision, with_hash, deadline));
+        member.is_advancing = is_advancing;
+    });
+    join_all(examinations).await;
+}
+
+/// Returns whether a member applies more of the log within [`ADVANCE_WITHIN`].
+async fn advances(member: Option<ReachableMember>, deadline: Instant) -> bool {
+    let Some(ReachableMember { endpoint, status, client: Some(client) }) = member else { return false };
+    let later = async {
+        tokio::time::sleep(ADVANCE_WITHIN).await;
+        client.messages().status_with_real_version(&endpoint).await
+    };
+    before(deadline, later).await.is_ok_and(|later| later.raft_applied_index > status.raft_applied_index)
 }
 
 /// Lists the alarms. This changes nothing, but takes the way of a write: through the logs of a majority, and apply.

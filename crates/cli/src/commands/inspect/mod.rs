@@ -5,6 +5,7 @@
 //! Invariants:
 //! - A fact that a check needs and lacks is a problem, unless a flag has excluded the check.
 //! - The first command of each piece of advice changes neither keys, members nor alarms.
+//! - No advice treats a member as lost while there is evidence that it is running.
 
 use std::time::Duration;
 
@@ -40,7 +41,7 @@ const REQUESTS_SHARE: f64 = 0.8;
 /// Also shows its members, busiest clients and largest keys, and the problems of applications. Those change
 /// the exit code only with --fail-on-problems.
 ///
-/// Checks the quorum, alarms, disks, limits, certificates and backups, and compares the hashes of all members.
+/// Checks the quorum, alarms, disks, limits, certificates and backups, and compares settings and hashes.
 /// Changes nothing, and ends within --command-timeout even if members hang. The hash needs the role root and
 /// reads the whole store of each member: raise --command-timeout for a large one, or use --no-hash.
 #[derive(Args)]
@@ -102,7 +103,9 @@ impl InspectArgs {
         cluster.own_authority = own_authority(context);
 
         let revision = cluster.revision();
-        let reader = cluster.members.iter().find_map(MemberReport::client).cloned();
+        let connected = cluster.members.iter().filter(|member| member.client().is_some());
+        let reader =
+            connected.min_by_key(|member| cluster.is_behind(member)).and_then(MemberReport::client).cloned();
         // The survey needs a quorum, which another member that responds may lack.
         let surveyor = cluster.leader().and_then(MemberReport::client).or(reader.as_ref()).cloned();
         let sampling = async {
@@ -113,7 +116,7 @@ impl InspectArgs {
             (sample, has_timed_out)
         };
         let ((), (sample, has_timed_out), problems) = tokio::join!(
-            members::examine(&mut cluster.members, revision, !self.no_hash, deadline),
+            members::examine(&mut cluster, revision, !self.no_hash, deadline),
             sampling,
             problems_of_applications(surveyor, deadline),
         );

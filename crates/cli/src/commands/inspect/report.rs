@@ -2,7 +2,7 @@
 
 use folkmoot_client::ClientActivity;
 use folkmoot_oncall::problems::{Problem, ProblemKind};
-use folkmoot_proto::etcdserverpb::{BackupStatus, StatusResponse};
+use folkmoot_proto::etcdserverpb::{BackupStatus, SnapshotTransfer, StatusResponse};
 use serde_json::{Value, json as value};
 
 use super::Report;
@@ -115,7 +115,7 @@ impl Report {
             "verdict": Verdict::of(&self.advice),
             "revision": self.cluster.revision(),
             "members": self.cluster.members.iter()
-                .map(|member| member_document(member, last_index))
+                .map(|member| member_document(member, last_index, self.cluster.snapshot_to(member)))
                 .collect::<Vec<_>>(),
             "busiestClients": Value::from_iter(self.busiest_clients(top).iter().map(client_document)),
             "backups": self.backup().map(|backup| value!({
@@ -225,7 +225,9 @@ fn scrub_line(members: &[MemberReport]) -> Option<String> {
             }
             Some(scrub) => format!("passed at {}", list::time(Some(scrub.passed_time_ms))),
         };
-        Some(format!("{} {state}", list::printable(&member.label())))
+        let percent = member.vitals()?.scrub.as_ref().and_then(|scrub| scrub.percent);
+        let progress = percent.map(|percent| format!(" (current pass: {percent} %)")).unwrap_or_default();
+        Some(format!("{} {state}{progress}", list::printable(&member.label())))
     };
     let states: Vec<_> = members.iter().filter_map(describe).collect();
     (!states.is_empty()).then(|| format!("Scrub: {}", states.join("; ")))
@@ -276,12 +278,20 @@ fn member_row(member: &MemberReport, last_index: u64) -> [String; 12] {
     ]
 }
 
-fn member_document(member: &MemberReport, last_index: u64) -> Value {
+fn member_document(member: &MemberReport, last_index: u64, snapshot: Option<&SnapshotTransfer>) -> Value {
     let mut document = value!({
         "ID": member.member.id,
         "name": member.member.name,
         "endpoint": member.endpoint(),
     });
+    if let Some(snapshot) = snapshot {
+        document["snapshot"] = value!({
+            "bytes": snapshot.bytes,
+            "total_bytes": snapshot.total_bytes,
+            "started_time_ms": snapshot.started_time_ms,
+        });
+    }
+
     let status = match member.status() {
         Ok(status) => status,
         Err(reason) => {
@@ -300,6 +310,7 @@ fn member_document(member: &MemberReport, last_index: u64) -> Value {
     if let Some(scrub) = member.vitals().and_then(|vitals| vitals.scrub.as_ref()) {
         document["scrub"] = value!({
             "passed_time_ms": scrub.passed_time_ms,
+            "percent": scrub.percent,
             "skipped_slices": scrub.skipped_slices,
             "damage": scrub.damage,
             "damage_time_ms": scrub.damage_time_ms,

@@ -14,7 +14,9 @@ const DISARM: &str = "folkmoot alarm disarm";
 pub(super) fn check(cluster: &Cluster) -> Vec<Advice> {
     let mut all: Vec<_> = cluster.alarms().iter().map(|alarm| alarmed(cluster, alarm)).collect();
     all.extend(different(cluster));
-    all.extend(cluster.members.iter().filter_map(without_hash));
+    // A member that is still behind lacks the revision of the hash, and has a report of its own.
+    let up_to_date = cluster.members.iter().filter(|member| member.commits() || !cluster.is_behind(member));
+    all.extend(up_to_date.filter_map(without_hash));
     all.extend(cluster.members.iter().filter_map(|member| scrubbed(cluster, member)));
 
     for (member, vitals) in cluster.vitals() {

@@ -4,13 +4,14 @@ mod backups;
 mod certificates;
 mod data;
 mod quorum;
+mod settings;
 mod space;
 #[cfg(test)]
 mod tests;
 
 use std::time::Duration;
 
-use folkmoot_proto::etcdserverpb::{AlarmMember, StatusResponse, Vitals};
+use folkmoot_proto::etcdserverpb::{AlarmMember, SnapshotTransfer, StatusResponse, Vitals};
 use folkmoot_server::api::UNUSABLE_SETTING;
 use folkmoot_tls::Expiry;
 
@@ -47,6 +48,7 @@ impl Cluster {
             space::check,
             certificates::check,
             backups::check,
+            settings::check,
             next_start,
             issuer_keys,
             unfinalized,
@@ -57,13 +59,41 @@ impl Cluster {
         all
     }
 
-    /// Returns the highest revision that every responding member has reached.
+    /// Returns the highest revision that every responding member has reached. Members that are far behind don't count,
+    /// because the others may have compacted their revision.
     pub fn revision(&self) -> i64 {
-        self.statuses()
-            .filter_map(|(_, status)| status.header)
-            .map(|header| header.revision)
-            .min()
-            .unwrap_or(0)
+        let revisions = self
+            .statuses()
+            .filter_map(|(member, status)| Some((self.is_behind(member), status.header?.revision)));
+        // If all are behind, they all count.
+        revisions.min().map_or(0, |(_, revision)| revision)
+    }
+
+    /// Returns whether a member lagged far behind or was receiving a snapshot when the statuses were taken.
+    pub fn is_behind(&self, member: &MemberReport) -> bool {
+        quorum::excessive_lag(self, member).is_some() || self.snapshot_to(member).is_some()
+    }
+
+    /// Returns the snapshot that a member is receiving. The sender reports it too, which matters because a member
+    /// that is starting answers no client until it has caught up.
+    pub fn snapshot_to(&self, member: &MemberReport) -> Option<&SnapshotTransfer> {
+        let transfers = self.vitals().flat_map(|(_, vitals)| &vitals.snapshots);
+        // The sender also counts the bytes that are still on the network.
+        transfers
+            .filter(|transfer| transfer.receiver == member.member.id)
+            .min_by_key(|transfer| transfer.bytes)
+    }
+
+    /// Returns whether there is evidence that a member is running, even if it doesn't respond here. No advice may treat
+    /// such a member as lost.
+    fn is_running(&self, member: &MemberReport) -> bool {
+        let sees_member = |vitals: &Vitals| !vitals.disconnected_peers.contains(&member.member.id);
+        // Only the leader is sure to know all members, and nobody reports an unknown one as disconnected.
+        let is_connected = match self.leader() {
+            Some(leader) => leader.vitals().is_some_and(sees_member),
+            None => self.vitals().any(|(_, vitals)| sees_member(vitals)),
+        };
+        member.status().is_ok() || is_connected || self.snapshot_to(member).is_some()
     }
 
     /// Returns the highest Raft log index that any member reports.

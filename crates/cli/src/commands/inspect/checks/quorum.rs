@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::{Advice, Check, Cluster, FirstStep, MemberReport, Stray, labels};
+use crate::output::{list, plain};
 
 /// Maximum lag of a healthy member, in log entries. A leader keeps about this many entries in memory.
 const LAG_MAX: u64 = 5_000;
@@ -12,8 +13,13 @@ pub(super) fn check(cluster: &Cluster) -> Vec<Advice> {
     let can_commit = all.is_empty();
 
     for member in &cluster.members {
-        all.extend(silent(member, can_commit));
         all.extend(disconnected(cluster, member));
+        if let Some(advice) = catching_up(cluster, member) {
+            all.push(advice);
+            continue;
+        }
+
+        all.extend(silent(cluster, member, can_commit));
         if can_commit {
             all.extend(stalled(cluster, member).or_else(|| learner(member)));
         }
@@ -27,7 +33,8 @@ pub(super) fn check(cluster: &Cluster) -> Vec<Advice> {
     all
 }
 
-/// Reports a cluster that commits nothing. A voter that could not be queried from here counts as responding.
+/// Reports a cluster that commits nothing. A voter counts as responding if it could not be queried from here, or if it
+/// responds to its peers.
 fn no_quorum(cluster: &Cluster) -> Option<Advice> {
     // A commit proves a quorum, even if most members cannot be reached from here.
     if cluster.members.iter().any(MemberReport::commits) {
@@ -37,7 +44,7 @@ fn no_quorum(cluster: &Cluster) -> Option<Advice> {
     // Members report a leader for some time after it has lost its majority, so the voters are counted first.
     let voters = || cluster.members.iter().filter(|member| member.is_voter());
     let count = voters().count();
-    let responding = voters().filter(|voter| voter.is_unknown || voter.status().is_ok()).count();
+    let responding = voters().filter(|voter| voter.is_unknown || cluster.is_running(voter)).count();
     let has_majority = 2 * responding > count;
     if !has_majority {
         let problem = format!(
@@ -65,14 +72,47 @@ fn probe_failure(member: &MemberReport) -> Option<&String> {
     member.probe.as_ref()?.as_ref().err()
 }
 
+/// Reports a member that is receiving a snapshot, or is working through a long log. Both only need time.
+fn catching_up(cluster: &Cluster, member: &MemberReport) -> Option<Advice> {
+    let label = member.label();
+    let problem = if let Some(transfer) = cluster.snapshot_to(member) {
+        let activity =
+            if transfer.bytes < transfer.total_bytes { "receiving" } else { "receiving or verifying" };
+        format!(
+            "{label} is {activity} a snapshot ({} of {}, {} %, since {}): wait, and keep it and the leader running",
+            plain::size(transfer.bytes),
+            plain::size(transfer.total_bytes),
+            transfer.bytes.saturating_mul(100) / transfer.total_bytes.max(1),
+            list::time(Some(transfer.started_time_ms))
+        )
+    } else if member.is_advancing && !member.commits() {
+        let lag = excessive_lag(cluster, member)?;
+        format!(
+            "{label} lags {lag} log entries behind, and is applying them: wait, and check its disk and its network if \
+             the lag grows"
+        )
+    } else {
+        return None;
+    };
+    Some(Advice::new(Check::CatchingUp, problem, FirstStep::Inspect))
+}
+
 /// Reports a member that does not respond, unless it merely could not be queried from here.
-fn silent(member: &MemberReport, can_commit: bool) -> Option<Advice> {
+fn silent(cluster: &Cluster, member: &MemberReport, can_commit: bool) -> Option<Advice> {
     if member.is_unknown {
         return None;
     }
     let reason = member.status().err()?;
 
     let label = member.label();
+    if cluster.is_running(member) {
+        let problem = format!(
+            "{label} does not respond ({reason}), but is connected to its peers: if its log shows that it's starting \
+             or catching up, wait; otherwise check its client URL"
+        );
+        return Some(Advice::new(Check::MemberDown, problem, FirstStep::Status(member.endpoint())));
+    }
+
     // A member publishes its name at its first start.
     let advice = if member.member.name.is_empty() {
         let problem = format!("member {label} was added, but never started: start it");
@@ -152,10 +192,18 @@ fn two_voters(cluster: &Cluster) -> Option<Advice> {
     if cluster.members.iter().filter(|member| member.is_voter()).count() != 2 {
         return None;
     }
+    if let Some(learner) = cluster.members.iter().find(|member| member.member.is_learner) {
+        let problem = format!(
+            "with two voters, the cluster stops if either of them fails: keep both running until {} is promoted",
+            learner.label()
+        );
+        return Some(Advice::new(Check::TwoVoters, problem, FirstStep::MemberList));
+    }
+
     let problem = "with two voters, the cluster stops if either of them fails: add a third one";
     let command = "folkmoot member add NAME --peer-urls http://HOST:2380 --learner";
     let advice = Advice::new(Check::TwoVoters, problem, FirstStep::MemberList);
-    Some(advice.with_remedy("Unless one is joining", command))
+    Some(advice.with_remedy("Once its machine is ready", command))
 }
 
 fn versions(cluster: &Cluster) -> Option<Advice> {

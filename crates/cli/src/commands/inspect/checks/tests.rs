@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use folkmoot_console::MemberState;
 use folkmoot_proto::etcdserverpb::{
     BackupSetup, BackupStatus, CertificateExpiry, HashKvResponse, LimitUsage, Member, ResponseHeader,
-    TlsStatus,
+    SharedSetting, TlsStatus,
 };
 use serde_json::json;
 
@@ -76,9 +76,24 @@ impl Cluster {
         Self::new((1..=count).map(healthy_member).collect())
     }
 
-    fn stop(&mut self, index: usize) {
+    /// Makes a member unreachable for clients, but not for its peers.
+    fn hide(&mut self, index: usize) {
         let member = self.members[index].member.clone();
         self.members[index] = MemberReport::of_state(member, MemberState::Down("connection refused".into()));
+    }
+
+    fn stop(&mut self, index: usize) {
+        self.hide(index);
+        let id = self.members[index].member.id;
+        for peer in self.members.iter_mut().filter(|peer| peer.vitals().is_some()) {
+            peer.status_mut().vitals.as_mut().unwrap().disconnected_peers.push(id);
+        }
+    }
+
+    fn send_snapshot(&mut self, index: usize) {
+        let receiver = self.members[index].member.id;
+        let transfer = SnapshotTransfer { receiver, bytes: 1, total_bytes: 4, ..Default::default() };
+        self.vitals_at(LEADER).snapshots.push(transfer);
     }
 
     fn status_at(&mut self, index: usize) -> &mut StatusResponse {
@@ -138,6 +153,11 @@ const HARMS: &[(Check, Harm)] = &[
         all.members[LEADER].probe = Some(Ok(()));
         all.members[FOLLOWER].probe = Some(Err("late".into()));
     }),
+    (Check::CatchingUp, |all| all.send_snapshot(FOLLOWER)),
+    (Check::CatchingUp, |all| {
+        all.status_at(FOLLOWER).raft_applied_index = 1;
+        all.members[FOLLOWER].is_advancing = true;
+    }),
     (Check::PeersDisconnected, |all| all.vitals_at(FOLLOWER).disconnected_peers.push(3)),
     (Check::DataMissing, |all| all.vitals_at(FOLLOWER).data_missing = true),
     (Check::NextStart, |all| all.status_at(FOLLOWER).errors.push(format!("{UNUSABLE_SETTING}--auth-file"))),
@@ -167,6 +187,12 @@ const HARMS: &[(Check, Harm)] = &[
     (Check::Learner, |all| all.members[FOLLOWER].member.is_learner = true),
     (Check::TwoVoters, |all| all.members.truncate(2)),
     (Check::Versions, |all| all.status_at(FOLLOWER).version = "9.0.0".into()),
+    (Check::Settings, |all| {
+        for index in [LEADER, FOLLOWER] {
+            let setting = SharedSetting { flag: "--max-leases".into(), value: index.to_string() };
+            all.vitals_at(index).settings.push(setting);
+        }
+    }),
     (Check::ScrubOverdue, |all| all.vitals_at(FOLLOWER).scrub.get_or_insert_default().overdue = true),
     (Check::Unchecked, |all| all.status_at(FOLLOWER).vitals = None),
     (Check::Unchecked, |all| all.status_at(LEADER).backup = None),
@@ -267,6 +293,42 @@ fn a_member_that_is_far_behind_is_not_proposed_for_a_restore() {
     let advice = format!("{:?}", cluster.advice());
     assert!(advice.contains("restore and remove nothing"));
     assert!(!advice.contains("and restore that"));
+}
+
+#[test]
+fn a_member_that_runs_or_catches_up_is_never_treated_as_lost_or_ready() {
+    const MISFITS: [&str; 6] =
+        ["member remove", "member promote", "member add", "force-new-cluster", "start it", "needs time"];
+    let states: [fn(&mut Cluster, usize); 3] = [
+        Cluster::hide,
+        |all, index| {
+            all.stop(index);
+            all.send_snapshot(index);
+        },
+        |all, index| {
+            all.status_at(index).header.as_mut().unwrap().revision = 1;
+            all.members[index].hash = Some(Err("future revision".into()));
+            all.send_snapshot(index);
+        },
+    ];
+    let roles: [fn(&mut Member); 3] =
+        [|_| {}, |member| member.is_learner = true, |member| member.name.clear()];
+
+    for (state, role) in states.iter().flat_map(|state| roles.map(|role| (state, role))) {
+        for affected in 1..=2 {
+            let mut cluster = Cluster::healthy(3);
+            for index in 1..=affected {
+                role(&mut cluster.members[index].member);
+                state(&mut cluster, index);
+            }
+
+            let advice = cluster.advice();
+            let text = format!("{advice:?}");
+            assert!(!MISFITS.iter().any(|misfit| text.contains(misfit)), "{text}");
+            assert_eq!(Verdict::of(&advice), Verdict::Degraded, "{text}");
+            assert_eq!(cluster.revision(), REVISION);
+        }
+    }
 }
 
 #[test]
