@@ -135,7 +135,8 @@ pub use {
     environment::host, pages::Pages, recipes::catalog::CATALOG_PREFIX, recipes::claim::Claim,
     recipes::claim::ClaimInfo, recipes::claim::ClaimKind, recipes::claim_loop::Claims,
     recipes::lead::Candidate, recipes::lead::LeaderRun, recipes::shared_lock::LockMode,
-    recipes::wait_queue::WITHDRAWAL_MAX, transport::endpoint::dial, view::PrefixView, view::ViewEvent,
+    recipes::wait_queue::WITHDRAWAL_MAX, transport::endpoint::dial, transport::endpoint::dial_socket,
+    view::PrefixView, view::ViewEvent,
 };
 
 #[cfg(feature = "uniffi")]

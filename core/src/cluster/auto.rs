@@ -1,4 +1,4 @@
-//! The rules of `--initial-cluster-state auto`, for the server and the simulator. See
+//! The rules of bootstrap and of `--initial-cluster-state auto`, for the server and the simulator. See
 //! `docs/decisions/0041-auto.md`.
 //!
 //! A process without data is a [`Newcomer`]. It takes its initial member id only if no initial member has ever voted.
@@ -6,6 +6,7 @@
 //!
 //! Invariants:
 //! - An id under which a member may have voted or acknowledged an entry never gets a second disk.
+//! - The members never remove an id that an operator has added for a newcomer, which may be joining under it.
 //! - A newcomer that has offered a new id never takes its initial id, which the members may be removing.
 
 use super::Member;
@@ -120,9 +121,12 @@ pub fn replace(members: &[Member], initial: &Member, standing: Standing) -> Opti
     match member_at(members, initial) {
         // An observer would come back as a voter.
         Some(member) if member.id == offered || member.observer => None,
+        // An operator has added this id, and the newcomer takes it. Replacements have a name from the start.
+        Some(member) if member.name.is_empty() => None,
         Some(lost) => Some(Change::Remove(lost.id)),
         None => Some(Change::Add(Member {
             id: offered,
+            name: initial.name.clone(),
             peer_urls: initial.peer_urls.clone(),
             learner: !mutant!("a_newcomer_is_added_as_a_voter"),
             ..Member::default()
@@ -139,6 +143,21 @@ pub fn wants_promotion(members: &[Member], id: MemberId) -> bool {
 mod tests {
     use super::*;
 
+    fn initial_member(id: MemberId) -> Member {
+        Member { id, name: "a".into(), peer_urls: vec!["http://a:1".into()], ..Member::default() }
+    }
+
+    #[test]
+    fn an_unused_id_is_removed_only_if_no_operator_has_added_it() {
+        let initial = initial_member(MemberId(1));
+        let offers = |id| Standing::Replacing { initial: initial.id, offered: MemberId(id) };
+        let Some(Change::Add(automatic)) = replace(&[], &initial, offers(8)) else { panic!("is not added") };
+        let explicit = Member { name: String::new(), ..automatic.clone() };
+
+        assert_eq!(replace(&[automatic], &initial, offers(9)), Some(Change::Remove(MemberId(8))));
+        assert_eq!(replace(&[explicit], &initial, offers(9)), None);
+    }
+
     #[test]
     fn a_response_from_the_wrong_process_does_not_count() {
         let [a, b, c, offered] = [1, 2, 3, 9].map(MemberId);
@@ -147,7 +166,7 @@ mod tests {
         assert_eq!(newcomer.decide(&[(b, blank(b)), (c, blank(b))]), Decision::Wait);
         assert_eq!(newcomer.decide(&[(b, blank(b)), (c, blank(c))]), Decision::Bootstrap);
 
-        let members = [Member { id: a, peer_urls: vec!["http://a:1".into()], ..Member::default() }];
+        let members = [initial_member(a)];
         let change = |initial| replace(&members, &members[0], Standing::Replacing { initial, offered });
         assert_eq!((change(a), change(b)), (Some(Change::Remove(a)), None));
     }

@@ -9,7 +9,7 @@ use crate::types::{ClusterId, MemberId};
 pub struct Member {
     /// Id of the member.
     pub id: MemberId,
-    /// Name of the member; empty until it has started and published its name.
+    /// Name of the member. After `member add`, it is empty until the member has started and published it.
     pub name: String,
     /// URLs at which other members reach this one.
     pub peer_urls: Vec<String>,
@@ -88,7 +88,7 @@ impl Members {
     }
 }
 
-/// Derives the id of a founding member of a new cluster, as etcd does: the first eight bytes of SHA-1 over the sorted
+/// Derives the id of an initial member of a new cluster, as etcd does: the first eight bytes of SHA-1 over the sorted
 /// peer URLs and the cluster token. The caller passes the hash function `sha1`, so that this crate does not need a
 /// SHA-1 dependency.
 pub fn member_id(sha1: impl Fn(&[u8]) -> [u8; 20], peer_urls: &[String], token: &str) -> MemberId {

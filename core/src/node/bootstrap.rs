@@ -3,8 +3,8 @@
 //! A new cluster starts as if a snapshot at log index 1 had been installed on every initial member. A member that joins
 //! later with an empty disk therefore needs a real snapshot: the log alone does not record the initial membership.
 //!
-//! These rows have the oldest entry format, so that they are equal even if the founders run different releases. The
-//! founders then agree on the newest one.
+//! These rows have the oldest entry format, so that they are equal even if the initial members run different releases.
+//! They then agree on the newest one.
 
 use crate::apply::meta::{Applied, load_installed, mark_installed};
 use crate::auth::rows::is_auth_row;

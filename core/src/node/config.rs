@@ -56,7 +56,7 @@ pub struct NodeConfig {
     pub newest_entry_format: u64,
     /// Whether this process has created the cluster. A new cluster has no release to return to, so it agrees on the
     /// newest entry format without an operator.
-    pub is_founder: bool,
+    pub has_bootstrapped: bool,
 }
 
 impl NodeConfig {
@@ -85,7 +85,7 @@ impl NodeConfig {
             lease_checkpoints: false,
             auto_repair: false,
             newest_entry_format: newest_entry_format(),
-            is_founder: false,
+            has_bootstrapped: false,
         }
     }
 

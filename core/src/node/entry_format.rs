@@ -2,7 +2,7 @@
 //!
 //! Once a second, each member that can read a newer format reports it to the leader. The switch ends the way back to
 //! the previous release, so the leader proposes it only with the reports of all members, and only for a short time after
-//! an operator's request or the founding of the cluster. The reports stop once that proposal is applied.
+//! an operator's request or the bootstrap of the cluster. The reports stop once that proposal is applied.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -22,8 +22,8 @@ const REPORT_VALID_FOR: Duration = Duration::from_millis(2500);
 /// Time in which all members must report after a request to finalize. A request that has failed must not take effect
 /// later, when the operator may be rolling back.
 pub const FINALIZE_WITHIN: Duration = Duration::from_secs(3);
-/// Time in which all founders must start, for a new cluster to begin with the newest format.
-const FOUNDING_WITHIN: Duration = Duration::from_secs(600);
+/// Time in which all initial members must start, for a new cluster to begin with the newest format.
+const BOOTSTRAP_WITHIN: Duration = Duration::from_secs(600);
 
 /// The agreement on this build's entry format.
 #[derive(Default)]
@@ -54,7 +54,7 @@ impl Node {
 
     /// Permits the switch for a cluster that this process has just created.
     pub(super) fn finalize_new_cluster(&mut self) {
-        self.entry_formats.permitted_until = Some(self.now.after(FOUNDING_WITHIN));
+        self.entry_formats.permitted_until = Some(self.now.after(BOOTSTRAP_WITHIN));
     }
 
     /// Withdraws the permission to switch.
@@ -249,12 +249,12 @@ mod tests {
     }
 
     #[test]
-    fn a_new_cluster_starts_finalized_if_all_founders_start_in_time() {
-        for (delay, format) in [(SECOND, NEWER_FORMAT), (FOUNDING_WITHIN, ENTRY_FORMAT)] {
+    fn a_new_cluster_starts_finalized_if_all_initial_members_start_in_time() {
+        for (delay, format) in [(SECOND, NEWER_FORMAT), (BOOTSTRAP_WITHIN, ENTRY_FORMAT)] {
             let mut cluster = TestCluster::new(3);
             cluster.tune = |config| {
                 config.newest_entry_format = NEWER_FORMAT;
-                config.is_founder = true;
+                config.has_bootstrapped = true;
             };
             (0..3).for_each(|at| cluster.crash(at));
             (0..2).for_each(|at| cluster.start(at));
@@ -268,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn revisions_get_the_time_of_the_leader_before_all_founders_have_started() {
+    fn revisions_get_the_time_of_the_leader_before_all_initial_members_have_started() {
         let mut cluster = TestCluster::new(3);
         cluster.crash(2);
         let leader = cluster.elect();

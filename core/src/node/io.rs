@@ -141,7 +141,7 @@ pub enum Input {
     /// [`super::FINALIZE_WITHIN`], the cluster switches to it. The status shows the result.
     Finalize,
     /// A member has disconnected, and may return with another release. This ends a request to finalize, and the
-    /// permission of a founder.
+    /// permission that comes with a bootstrap.
     CancelFinalize,
     /// The engine copy (snapshot) requested by [`Output::MakeSnapshot`] is ready.
     SnapshotMade {

@@ -419,7 +419,7 @@ impl Node {
             return;
         }
         let first = self.next_tick == Instant64(0);
-        if first && self.config.is_founder {
+        if first && self.config.has_bootstrapped {
             self.finalize_new_cluster();
         }
         self.leadership.leaderless_since = match self.raft.leader() {

@@ -50,7 +50,7 @@ pub use event::{Event, Flow, PeerMember, SnapshotToSend};
 pub use handle::PeerHandle;
 pub use handshake::{BackupReport, BlockError, ClusterInfo, MemberInfo, ProbeResponse, Refusal};
 pub use listener::PeerListener;
-pub use newcomer::{Dialler, serve_description};
+pub use newcomer::serve_description;
 pub use request::{FetchError, fetch_cluster, probe};
 pub use snapshot::{SnapshotError, SnapshotProgress};
 pub use stream::PeerTls;

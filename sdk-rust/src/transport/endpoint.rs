@@ -10,6 +10,7 @@ use http::Uri;
 use http::uri::Authority;
 use hyper_util::client::legacy::connect::HttpConnector;
 use parking_lot::Mutex;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tonic::transport::{Channel, Endpoint};
 use tower_service::Service as _;
 
@@ -541,6 +542,27 @@ impl Dialer {
 pub async fn dial(endpoint: &str, tls: Option<&Tls>, connect_timeout: Duration) -> Result<Channel> {
     let url = normalize(endpoint, tls.is_some())?;
     Dialer::new(is_encrypted(&url), tls, connect_timeout)?.connect(&Target::at(&url)).await
+}
+
+/// Like [`dial`], but only over TCP, and without starting HTTP/2. Not part of the stable API.
+#[doc(hidden)]
+pub async fn dial_socket(
+    endpoint: &str,
+    tls: Option<&Tls>,
+    connect_timeout: Duration,
+) -> Result<impl AsyncRead + AsyncWrite + Unpin + use<>, BoxError> {
+    let url = normalize(endpoint, tls.is_some())?;
+    let dialer = Dialer::new(is_encrypted(&url), tls, connect_timeout)?;
+    let uri = parse(&url)?;
+
+    #[cfg(feature = "tls")]
+    if let Some((_, mut connector)) = dialer.encrypted(&Target::at(&url), None)? {
+        std::future::poll_fn(|cx| connector.poll_ready(cx)).await?;
+        return Ok(Box::new(connector.call(uri).await?.into_inner()) as Box<dyn Socket>);
+    }
+    let mut tcp = dialer.tcp();
+    std::future::poll_fn(|cx| tcp.poll_ready(cx)).await?;
+    Ok(Box::new(tcp.call(uri).await?.into_inner()) as Box<dyn Socket>)
 }
 
 fn is_encrypted(url: &str) -> bool {

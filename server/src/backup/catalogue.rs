@@ -407,7 +407,7 @@ impl History {
 
     /// Returns the other histories with backups that began after this one's cluster did, or that were ahead of it when
     /// it began. They supersede it, unless an operator decides otherwise. A history without any key supersedes none: its
-    /// cluster was founded by mistake, or has nothing to lose.
+    /// cluster was created by mistake, or has nothing to lose.
     pub(crate) fn successors<'a>(&self, all: &'a [Self]) -> Vec<&'a Self> {
         // A disk that was put back begins a history, but its marks show the age of its cluster.
         let related =

@@ -106,8 +106,11 @@ pub struct Config {
     pub initial_cluster: String,
     /// `--initial-cluster-token`: salt used to derive the member and cluster ids of a new cluster.
     pub initial_cluster_token: String,
-    /// `--initial-cluster-state`: `new` or `existing`.
+    /// `--initial-cluster-state`: `new`, `existing` or `auto`.
     pub initial_cluster_state: String,
+    /// Whether `new` follows etcd's rule: it waits for no silent member, and ignores a cluster with another token. The
+    /// binary sets this under the name `etcd`.
+    pub bootstraps_like_etcd: bool,
     /// `--discovery-*`: where to find the members of a new cluster. The binary turns this into `initial_cluster` before
     /// starting the server. The server itself refuses to create a cluster while discovery is unresolved.
     pub discovery: Discovery,
@@ -263,6 +266,7 @@ impl Default for Config {
             initial_cluster: String::new(),
             initial_cluster_token: DEFAULT_CLUSTER_TOKEN.into(),
             initial_cluster_state: "new".into(),
+            bootstraps_like_etcd: false,
             discovery: Discovery::default(),
             heartbeat_ms: 100,
             election_ms: 1000,
@@ -356,7 +360,7 @@ impl Config {
 /// Whether a member without data bootstraps a cluster or joins one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ClusterState {
-    /// It bootstraps a new cluster with the other initial members.
+    /// It bootstraps if all initial members are empty, and otherwise needs an unused place in their cluster.
     New,
     /// It joins a cluster that it was added to.
     Existing,

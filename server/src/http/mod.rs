@@ -26,3 +26,4 @@ pub use authority::AnyAuthority;
 pub(crate) use listener::{Listener, Serves, Service, by_address};
 pub(crate) use problems::survey_while_leading;
 pub(crate) use runtimes::Runtimes;
+pub use waiting::WAITING_PREFIX;

@@ -70,7 +70,7 @@ pub struct OpenedStore {
     /// Whether this start has removed all other members, for `--force-new-cluster`.
     pub is_forced: bool,
     /// Whether this start has created a new cluster.
-    pub is_founder: bool,
+    pub has_bootstrapped: bool,
 }
 
 /// A member whose threads run.
@@ -174,7 +174,7 @@ pub fn start_member(
         contacts,
         disks,
         is_forced,
-        is_founder,
+        has_bootstrapped,
     } = opened;
     let config = &settings.config;
     let traces = match config.tracing.enabled {
@@ -187,7 +187,7 @@ pub fn start_member(
     let backlog_bytes = budgets.connections.limits.backlog_bytes();
     let mut node_config =
         node_config(&settings, &budgets.connections.limits, identity, generation, step_bytes);
-    node_config.is_founder = is_founder;
+    node_config.has_bootstrapped = has_bootstrapped;
     let moved = moved_members(Arc::clone(&engine) as Arc<dyn Engine>, &recovered)?;
     let mut node = Node::new(node_config, Arc::clone(&engine) as Arc<dyn Engine>, recovered)?;
 

@@ -16,7 +16,7 @@ use folkmoot_core::types::MemberId;
 use folkmoot_peer::{ClusterInfo, DialError, PeerTls};
 use folkmoot_storage::{CheckedStore, DirIdentity, Marker};
 
-use super::founding::check_not_behind;
+use super::bootstrap::check_not_behind;
 use crate::backup::{BackupError, History, bump_above, list_before_force, marks, unchecked_revision};
 use crate::config::{Config, InitialCluster, Settings};
 use crate::member::{StartError, peer};

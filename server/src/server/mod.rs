@@ -9,8 +9,8 @@
 
 mod auth_file;
 mod auto;
+mod bootstrap;
 mod force;
-mod founding;
 mod next_start;
 mod signals;
 mod store;
@@ -25,7 +25,6 @@ use folkmoot_core::codec;
 use folkmoot_core::command::{Command, Kind};
 use folkmoot_core::error::Error;
 use folkmoot_core::node::Input;
-use folkmoot_peer::PeerTls;
 use folkmoot_tls::Acceptor;
 use tokio::sync::watch;
 
@@ -91,7 +90,7 @@ impl Server {
             settings.advertise_client = advertised(&listeners);
         }
 
-        let ports = founding::Ports { peers: &peer_sockets, clients: &listeners };
+        let ports = bootstrap::Ports { peers: &peer_sockets, clients: &listeners };
         let opened = store::open(&settings, ports, &mut certificates)?;
         certificates.add_self_signed(&settings, &settings.config.data_dir)?;
         let client_acceptor = certificates.client_acceptor.clone();
@@ -107,7 +106,7 @@ impl Server {
             runtimes.spawn(Arc::clone(issuer).keep_keys_current());
         }
         if server.node.settings().cluster_state == ClusterState::Auto {
-            runtimes.spawn(auto::replace_lost_members(server.node.clone(), peer_tls.clone()));
+            runtimes.spawn(auto::replace_lost_members(server.node.clone(), peer_tls));
         }
         if let Some(surveyor) = &server.node.settings().config.surveyor {
             runtimes.spawn(survey_while_leading(server.node.clone(), Arc::clone(surveyor)));
@@ -122,7 +121,7 @@ impl Server {
             listeners.into_iter().partition(|listener: &Listener| listener.serves == Serves::Metrics);
         // Start these listeners before there is a leader, so that health checks can report its absence.
         server.accept(for_metrics, client_acceptor.as_ref())?;
-        server.announce(peer_tls, auth_file)?;
+        server.announce(auth_file)?;
 
         // A removed member cannot catch up, so it would serve old keys, and accept old tokens.
         if !server.node.status().is_removed() {
@@ -219,7 +218,7 @@ impl Server {
     }
 
     /// Waits for a leader, publishes name and client URLs to the cluster, and applies `auth_file`.
-    fn announce(&mut self, peer_tls: PeerTls, auth_file: Option<AuthFile>) -> Result<(), StartError> {
+    fn announce(&mut self, auth_file: Option<AuthFile>) -> Result<(), StartError> {
         let runtimes = self.runtimes.as_ref().expect("not stopped yet");
         let (sender, receiver) = std::sync::mpsc::channel();
         let node = self.node.clone();
@@ -227,7 +226,6 @@ impl Server {
             let result = tokio::select! {
                 checked = announce(&node, auth_file) => checked,
                 () = removed(&node) => Ok(()),
-                error = founding::watch_blank_member(&node, &peer_tls) => Err(error.to_string()),
                 reason = node.fatal_handler().failed() => Err(reason),
             };
             // The starting thread waits for the result.

@@ -14,7 +14,7 @@ use folkmoot_storage::{
     StorageError, Store, StoreOptions, machine, store,
 };
 
-use super::founding::{self, Ports};
+use super::bootstrap::{self, Ports};
 use crate::config::identity::NewCluster;
 use crate::config::{ClusterState, Settings};
 use crate::member::peer::{self, Admission, KnownDisks};
@@ -32,14 +32,14 @@ struct NewMember {
 impl NewMember {
     fn admitted(admission: Admission, settings: &Settings) -> Result<Self, StartError> {
         Ok(match admission {
-            Admission::Found | Admission::FoundLate => {
-                Self::founding(settings.new_cluster()?, &settings.config.initial_cluster_token)
+            Admission::Bootstrap | Admission::BootstrapLate => {
+                Self::bootstrapping(settings.new_cluster()?, &settings.config.initial_cluster_token)
             }
             Admission::Join(identity, info) => Self::joining(identity, info),
         })
     }
 
-    fn founding(NewCluster { identity, members }: NewCluster, token: &str) -> Self {
+    fn bootstrapping(NewCluster { identity, members }: NewCluster, token: &str) -> Self {
         let first_rows = Bootstrap { cluster_id: identity.cluster_id, members };
         Self { identity, first_rows, token: Some(token.to_owned()), contacts: Vec::new() }
     }
@@ -61,8 +61,8 @@ impl NewMember {
             self.write_rows(engine).map_err(|error| StorageError::Engine { path, reason: error.to_string() })
         })?;
 
-        if settings.cluster_state == ClusterState::Auto && self.first_rows.members.len() > 1 {
-            tracing::warn!("all initial members are empty, creating a new cluster");
+        if !config.bootstraps_like_etcd && self.first_rows.members.len() > 1 {
+            tracing::warn!("data directory is empty, creating a new cluster with the other initial members");
         } else if origin == Origin::NewCluster {
             tracing::warn!(
                 "data-dir" = %config.data_dir.display(),
@@ -106,8 +106,8 @@ pub fn open(
     // A member with data keeps its ids. Only a member without data derives them from the settings, and may have to
     // contact the other members.
     let has_data = DataDir::has_data(&config.data_dir)?;
-    let admission = if has_data { None } else { founding::wait(settings, ports, certificates)? };
-    let is_founder = matches!(admission, Some(Admission::Found));
+    let admission = if has_data { None } else { bootstrap::wait(settings, ports, certificates)? };
+    let has_bootstrapped = matches!(admission, Some(Admission::Bootstrap));
     let mut new_member = admission.map(|admission| NewMember::admitted(admission, settings)).transpose()?;
     let dir = match &new_member {
         Some(member) => member.create(settings)?,
@@ -130,8 +130,6 @@ pub fn open(
     if is_interrupted_join {
         let admission = resume_join(settings, identity, tls)?;
         new_member = Some(NewMember::admitted(admission, settings)?);
-    } else if has_data {
-        founding::check_blank_store(&checked, tls)?;
     }
 
     let disks = KnownDisks::read(&checked)?;
@@ -171,14 +169,14 @@ pub fn open(
         contacts: new_member.map_or_else(Vec::new, |new_member| new_member.contacts),
         disks,
         is_forced: forced.is_some(),
-        is_founder,
+        has_bootstrapped,
     })
 }
 
 /// Queries the peers again for a member that stopped before it received the member table.
 fn resume_join(settings: &Settings, identity: DirIdentity, tls: &PeerTls) -> Result<Admission, StartError> {
     if settings.cluster_state == ClusterState::Existing {
-        return founding::look_up(settings, &settings.initial_cluster()?, tls);
+        return bootstrap::look_up(settings, &settings.initial_cluster()?, tls);
     }
     let info = peer::wait_for_contacts(&settings.new_cluster()?, identity.cluster_id, tls)?;
     Ok(Admission::Join(identity, info))

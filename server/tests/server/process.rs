@@ -124,7 +124,7 @@ async fn a_signal_stops_a_member_that_is_waiting_for_its_peers() {
     let dir = tempfile::tempdir().unwrap();
     let port = folkmoot_harness::Port::reserve().unwrap().keep();
     let mut process = Process::start_with(dir.path(), &[(PEER_PORT, port.to_string())]);
-    while !process.log_text().contains("opened the data directory") {
+    while !process.log_text().contains("waiting for other (does not answer)") {
         assert_eq!(process.child.try_wait().unwrap(), None, "{}", process.log_text());
         tokio::task::yield_now().await;
     }

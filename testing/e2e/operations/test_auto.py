@@ -69,7 +69,11 @@ def test_a_removed_member_returns_only_when_it_is_added_and_each_step_is_audited
 
     first.run(*admit.split())
     new_id = voters(removed.ready())[removed.name]
-    until(lambda: audited(new_id) == {("MemberAdd", True), ("MemberPromote", True)})
+    until(lambda: audited(new_id) == {("MemberAdd", False), ("MemberPromote", True)})
+
+    wipe(removed)
+    replacement_id = voters(removed.start())[removed.name]
+    until(lambda: audited(replacement_id) == {("MemberAdd", True), ("MemberPromote", True)})
 
     first_id = voters(first)[first.name]
     for member in members:

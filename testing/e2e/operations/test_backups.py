@@ -40,7 +40,7 @@ def metric(member, name):
     return float(re.search(f"^{re.escape(name)} (.*)", member.request("/metrics").decode(), re.M)[1])
 
 
-def founded(site):
+def bootstrapped(site):
     """Returns a stopped member with data. An empty one would wait for a destination that fails."""
     member = site.member().start()
     member.stop()
@@ -223,7 +223,7 @@ def test_a_compaction_or_a_new_key_is_followed_by_a_full_backup(site, url):
 
 
 def test_only_backups_without_a_key_log_a_warning_and_only_once(site, url):
-    member = founded(site)
+    member = bootstrapped(site)
     assert "backups are not encrypted" not in member.latest_log()
     for flags, warnings in ([], 1), ([key_file(site, "a")], 0):
         member.start("--backup-to", url, *flags).run("backup", "now")
@@ -279,8 +279,8 @@ def test_a_member_serves_and_stops_while_s3_hangs(site):
     port = site.port()
     with socket.create_server((HOST, port)):
         env = {"AWS_ENDPOINT_URL": f"http://{HOST}:{port}", "AWS_ACCESS_KEY_ID": "a", "AWS_SECRET_ACCESS_KEY": "b"}
-        patient = founded(site).start("--backup-to=s3://b", env=env | {"AWS_TIMEOUT": "1h"})
-        member = founded(site).start("--backup-to=s3://b", env=env | {"AWS_TIMEOUT": "50ms"})
+        patient = bootstrapped(site).start("--backup-to=s3://b", env=env | {"AWS_TIMEOUT": "1h"})
+        member = bootstrapped(site).start("--backup-to=s3://b", env=env | {"AWS_TIMEOUT": "50ms"})
         until(lambda: metric(member, FAILURES))
         assert "timed out" in member.log.read_text()
         patient.put("k", "v")
@@ -336,8 +336,9 @@ def test_a_deleted_file_ends_the_restorable_time_until_the_leader_has_closed_the
     assert restored(site, url).keys() == member.keys()
 
 
-def test_a_restore_to_a_time_works_before_all_founders_have_started(site, url):
-    members = [member.launch("--backup-to", url, RARELY, "--election-timeout=2500") for member in site.cluster()[:2]]
+def test_a_restore_to_a_time_works_before_all_initial_members_have_started(site, url):
+    majority = site.cluster(program=site.link("etcd"))[:2]
+    members = [member.launch("--backup-to", url, RARELY, "--election-timeout=2500") for member in majority]
     member = [member.ready() for member in members][0]
     member.run("backup", "now")
     member.put("key", "value")

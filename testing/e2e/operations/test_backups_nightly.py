@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 from harness import FOLKMOOT, HOST, b64, until
-from test_backups import FAILURES, OFTEN, founded, hash_of, histories, key_file, metric, restored, saved, state
+from test_backups import FAILURES, OFTEN, bootstrapped, hash_of, histories, key_file, metric, restored, saved, state
 
 pytestmark = pytest.mark.nightly
 URL = "s3://bucket/a folder/cluster"
@@ -65,7 +65,7 @@ def test_encrypted_backups_go_to_s3_in_parts_over_tls(site):
 def test_a_wrong_secret_and_a_missing_bucket_are_reported(site):
     start_s3(site)
     for url, secret, reason in (URL, "hunter2", "SignatureDoesNotMatch"), ("s3://missing", "password", "NoSuchBucket"):
-        member = founded(site).start("--backup-to", url, env={"AWS_SECRET_ACCESS_KEY": secret})
+        member = bootstrapped(site).start("--backup-to", url, env={"AWS_SECRET_ACCESS_KEY": secret})
         assert reason in member.run("backup", "now", fails=True) and metric(member, FAILURES)
         assert reason in member.log.read_text() and "hunter2" not in member.log.read_text()
         member.put("k", "v")

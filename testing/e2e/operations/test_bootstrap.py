@@ -1,4 +1,4 @@
-"""Empty members beside data: at a member that responds or connects, or in the backups."""
+"""Empty members beside data, which another initial member or the backups may have."""
 
 import json
 import re
@@ -9,7 +9,7 @@ import urllib.error
 import urllib.request
 
 import pytest
-from harness import form_cluster, start_all, until
+from harness import ErrorResponse, form_cluster, start_all, until
 from test_inspect import expect
 
 QUICK = ["--heartbeat-interval=30", "--election-timeout=300"]
@@ -79,6 +79,9 @@ def test_empty_members_copy_an_import_that_ran_on_one_member(site, flag):
 
 def test_an_empty_cluster_that_started_first_does_not_replace_an_import(site):
     (first, *empty), data = imported_on_one(site)
+    # Only etcd's rule lets a majority create a cluster.
+    for member in empty:
+        member.program = site.link("etcd")
     start_all(empty)
     first.launch()
     until(lambda: "second cluster" in first.latest_log() and "rejected a peer" in first.latest_log())
@@ -89,32 +92,51 @@ def test_an_empty_cluster_that_started_first_does_not_replace_an_import(site):
     assert all(values(member) == data for member in start_all(empty))
 
 
-def test_a_founder_that_has_not_voted_gives_way_to_data(site):
-    (first, second, _), data = imported_on_one(site)
-    listens(second.launch())
+def test_an_empty_majority_waits_for_the_member_with_the_data_and_says_so(site):
+    (first, *empty), data = imported_on_one(site)
+    reason = f"waiting for {first.name} (does not answer):"
+    for member in [member.launch() for member in empty]:
+        waits(member, reason)
+
+    with pytest.raises(ErrorResponse, match=re.escape(reason)):
+        empty[0].request("/readyz")
+    assert reason in empty[0].run("inspect", "--endpoints", first.endpoint, fails=True)
+
     first.launch()
-    refuses(second, "was created empty")
-    refuses(second.launch(), "was created empty")
-    assert "opened the data directory" not in second.latest_log()
-
-    wipe(second)
-    assert values(second.start()) == data
+    assert all(values(member.ready()) == data for member in empty)
 
 
-def test_the_first_member_of_a_grown_cluster_does_not_found_it_again(site):
+def test_inspect_reports_a_wait_over_tls_and_before_a_login(site):
+    member, absent = site.cluster(2)
+    url = f"https://{member.endpoint}"
+    waits(member.launch("--auto-tls", "--listen-client-urls", url, "--advertise-client-urls", url), absent.name)
+
+    flags = ["--endpoints", url, "--insecure-skip-tls-verify", "--user=root:secret", "--command-timeout=60s"]
+    assert f"waiting for {absent.name} " in site.run("inspect", *flags, fails=True)
+
+
+@pytest.mark.parametrize("state", ["new", "auto"])
+def test_member_add_is_enough_to_join(site, state):
     first = site.member(flags=QUICK).start()
-    alone = first.initial_cluster
+    first.put("key", "value")
     _, second = form_cluster([first, site.member(flags=QUICK)])
-    first.run("member", "add", second.name, "--peer-urls", second.peer)
-    second.start("--initial-cluster-state=existing")
-    wipe(first)
+    added = first.call("cluster/member/add", peerURLs=[second.peer])["member"]
 
-    # With a host name it listens for longer, which a busy machine needs.
-    named = f"{first.peer},http://first.invalid:1"
-    flags = [f"--initial-advertise-peer-urls={named}", f"--initial-cluster={alone},{first.name}=http://first.invalid:1"]
-    refuses(first.launch(*flags), "a member of an existing cluster has connected")
-    second.kill()
-    refuses(first.launch(*flags), "remove the file LOCK")
+    assert values(second.start(f"--initial-cluster-state={state}")) == values(first)
+    assert second.call("maintenance/status")["header"]["member_id"] == added["ID"]
+
+
+def test_under_the_name_etcd_a_new_token_replaces_a_cluster_member_by_member(site):
+    """As in etcd's `TestInPlaceRecovery`."""
+    members = start_all(site.cluster(program=site.link("etcd"), flags=QUICK), "--initial-cluster-token=old")
+    until(lambda: members[0].put("key", "value"))
+    assert all(values(member) for member in members)
+
+    for member in members:
+        wipe(member)
+        member.launch("--initial-cluster-token=new")
+        assert member.comes_up(lambda: "opened the data directory" in member.latest_log()), member.log_tail()
+    assert all(values(member.ready()) == [] for member in members)
 
 
 def test_empty_members_wait_beside_their_backups_until_the_logged_command_has_run(site):
@@ -131,12 +153,15 @@ def test_members_without_the_destination_wait_beside_one_that_has_found_backups(
     (witness, *blind), data = lost_with_backups(site, 3)
     command = waits(witness.launch(), "a restore of its backups")["restore"]
     for member in blind:
-        member.launch(f"--initial-cluster-state={state}", f"--backup-to=file://{site.folder}/unmounted")
-        waits(member, f"{witness.name}, which has found backups")
+        member.flags += [f"--initial-cluster-state={state}", f"--backup-to=file://{site.folder}/unmounted"]
+        waits(member.launch(), f"{witness.name} (sees backups that this member does not)")
 
     witness.stop()
     for member in blind:
-        assert "which has found backups" in waits(member, f"{witness.name}: cannot connect")["msg"]
+        member.stop()
+        member.launch()
+    for member in blind:
+        waits(member, f"waiting for {witness.name} (does not answer):")
 
     waits(witness.launch(), "a restore of its backups")
     site.run(*shlex.split(command)[1:])
@@ -153,7 +178,7 @@ def test_members_that_see_different_backups_restore_none(site):
     for member in members[1:]:
         member.launch("--restore-if-empty")
     for member in members[1:]:
-        waits(member, f"{members[0].name}, which has found backups")
+        waits(member, f"{members[0].name} (sees backups that this member does not)")
 
 
 def test_a_write_passes_a_waiting_member_on_its_way_to_one_that_serves(site):
@@ -170,7 +195,7 @@ def test_members_restore_by_themselves_only_when_all_are_empty(site, state):
     members, data = lost_with_backups(site, 3)
     flags = ["--restore-if-empty", f"--initial-cluster-state={state}"]
     for member in [member.launch(*flags) for member in members[:2]]:
-        waits(member, "waiting for all initial members")
+        waits(member, f"waiting for {members[2].name} (does not answer):")
     members[2].launch(*flags)
     assert all(values(member.ready()) == data for member in members)
     assert sum("restored the newest backup" in member.latest_log() for member in members) == 1
@@ -227,22 +252,24 @@ def test_an_old_volume_that_returns_is_reported_and_ends_every_automatic_choice(
     assert values(member.ready()) == data
 
 
-def test_a_founder_waits_visibly_for_its_destination_but_a_late_member_joins(site):
+def test_a_new_cluster_waits_visibly_for_its_destination_but_an_added_member_joins(site):
     obstacle = site.folder / "backups"
     obstacle.touch()
     metrics = f"http://{site.address()}"
-    first, second, late = site.cluster(flags=[*QUICK, f"--backup-to=file://{obstacle}"])
-    waits(late.launch("--listen-metrics-urls", metrics), "cannot list the backups")
+    first, second = site.cluster(2, flags=[*QUICK, "--strict-reconfig-check=false", f"--backup-to=file://{obstacle}"])
+    waits(first.launch("--listen-metrics-urls", metrics), "cannot list the backups")
     with pytest.raises(urllib.error.HTTPError) as failure:
         urllib.request.build_opener(urllib.request.ProxyHandler({})).open(f"{metrics}/readyz", timeout=60)
     assert failure.value.code == 503 and b"waiting for the destination" in failure.value.read()
-    assert late.stop() == -signal.SIGTERM
+    assert first.stop() == -signal.SIGTERM
 
-    # A founder that had seen the late member would wait for its listing.
-    waits(first.launch(), "cannot list the backups")
+    first.launch()
+    waits(second.launch("--backup-to="), f"{first.name} (cannot list its backups)")
     obstacle.unlink()
-    second.start()
     until(lambda: second.put("key", "value"))
+
+    *_, late = form_cluster([first, second, site.member(flags=QUICK)])
+    until(lambda: second.call("cluster/member/add", peerURLs=[late.peer]))
     assert values(late.start("--backup-to=file:///dev/null/backups")) == values(first)
 
 
@@ -394,6 +421,6 @@ def test_the_advice_completes_a_restore_while_one_machine_is_gone(site):
     for member in first, second:
         member.launch("--initial-cluster-state=auto")
     site.run(*shlex.split(waits(first, "a restore of its backups")["restore"])[1:])
-    advice = waits(second, "before it copies")["msg"]
+    advice = waits(second, "start this member once")["msg"]
     second.stop()
     assert values(second.start(advice.split()[-1])) == data

@@ -147,9 +147,9 @@ def test_a_damaged_leader_sends_its_first_snapshot_after_the_damage_has_ended(si
 
 @pytest.mark.parametrize("is_learner", [False, True])
 def test_the_guide_ends_a_dispute_that_only_a_member_without_the_log_can_decide(site, is_learner):
-    founders = start_all(site.cluster(2 if is_learner else 3))
-    right, wrong = founders[:2]
-    third = site.member() if is_learner else founders[2]
+    initial_members = start_all(site.cluster(2 if is_learner else 3))
+    right, wrong = initial_members[:2]
+    third = site.member() if is_learner else initial_members[2]
     third.stop()
     wrong.put(VICTIM, "value")
     wrong.stop()

@@ -155,14 +155,14 @@ def test_a_new_cluster_starts_finalized(site):
     until(lambda: upgrade_state(members[0]) == "finalized")
 
 
-def test_a_cluster_that_was_founded_with_two_releases_waits_for_the_operator(site):
+def test_a_cluster_that_was_bootstrapped_with_two_releases_waits_for_the_operator(site):
     first, _, older = members = site.cluster(program=NEXT_RELEASE)
     older.program = FOLKMOOT
     start_all(members)
     until(lambda: first.run("inspect"))
     restart_as(older, NEXT_RELEASE).ready()
 
-    # Members report their formats at the start of a term, so a founder that then leads would switch at once.
+    # Members report their formats at the start of a term, so an initial member that then leads would switch at once.
     endpoints = ",".join(member.endpoint for member in members)
     for leader in older, first:
         leader_id = int(leader.call("maintenance/status")["header"]["member_id"])
@@ -185,7 +185,9 @@ def test_the_previous_release_restores_only_backups_from_before_the_finalization
         member.run("snapshot", "save", name)
         revision = member.put(name, "in a change file")
         until(lambda: restorable_revision() >= revision)
-        return [site.run("snapshot", "restore", source, *site.member().identity(), fails=fails) for source in (name, url)]
+        return [
+            site.run("snapshot", "restore", source, *site.member().identity(), fails=fails) for source in (name, url)
+        ]
 
     member.run("backup", "now")
     restore_with_previous_release("before.db", fails=False)

@@ -91,18 +91,18 @@ def test_logins_locks_and_watches_move_in_and_back(site, resident, version, ours
 
 
 @both
-def test_etcd_gets_the_cluster_id_of_founders_that_are_gone(site, version):
+def test_etcd_gets_the_cluster_id_of_initial_members_that_are_gone(site, version):
     server, _, restorer = programs(version)
-    founders = [member.launch() for member in site.cluster()]
-    founder = founders[0].ready()
-    wanted = cluster_id(founder)
-    revision = founder.put("key", "value")
-    founder.run("snapshot", "save", "back.db", "--format=etcd")
-    for member in founders:
+    initial_members = [member.launch() for member in site.cluster()]
+    first = initial_members[0].ready()
+    wanted = cluster_id(first)
+    revision = first.put("key", "value")
+    first.run("snapshot", "save", "back.db", "--format=etcd")
+    for member in initial_members:
         member.kill()
 
     etcd = site.member(server, flags=QUICK)
-    site.run("snapshot", "restore", "back.db", *founder.identity(), "--data-dir", etcd.data_dir, program=restorer)
+    site.run("snapshot", "restore", "back.db", *first.identity(), "--data-dir", etcd.data_dir, program=restorer)
     etcd.start("--force-new-cluster")
     [only] = etcd.call("cluster/member/list")["members"]
     etcd.call("cluster/member/update", ID=only["ID"], peerURLs=[etcd.peer])

@@ -14,7 +14,7 @@ KNOWN = {
 def test_a_known_mistake_loses_nothing(site, name):
     trial = Trial(Machines(site), KNOWN[name])
     trial.run()
-    assert not trial.may_found
+    assert not trial.may_bootstrap
 
 
 @pytest.mark.parametrize("seed", [8, 18])

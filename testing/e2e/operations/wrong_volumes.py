@@ -3,7 +3,7 @@
 
 A seed chooses the origin of three members, the volumes that are empty or from another origin, the order of the starts,
 and the flags. No member may serve less than the acknowledged data, and no copy of that data may be destroyed. Empty
-members may serve an empty cluster only if neither a running member nor the backups could have revealed the data.
+members may serve an empty cluster only if none of their initial members has data, and there are no backups.
 
 A slow machine can hide a violation, because each observation has a time limit. No timeout counts as a violation.
 """
@@ -201,7 +201,7 @@ class Machines:
             member.flags = [*FLAGS, *self._token(origin), self.backup_flag]
 
         create = {
-            "new": self._found,
+            "new": self._bootstrap,
             "grown": self._grow,
             "imported": self._import,
             "restored": self._restore,
@@ -242,7 +242,7 @@ class Machines:
         until(is_saved)
         self.backed_up[origin] = set(self.acknowledged[origin])
 
-    def _found(self, origin):
+    def _bootstrap(self, origin):
         start_all(self.members)
         self._write(origin)
 
@@ -265,14 +265,14 @@ class Machines:
             self._add_others()
 
     def _force(self, origin):
-        self._found(origin)
+        self._bootstrap(origin)
         self._lose(self.members[1:])
         self.members[0].start(FORCE)
         if origin.is_finished:
             self._add_others()
 
     def _restore(self, origin):
-        self._found(origin)
+        self._bootstrap(origin)
         self._back_up(origin)
         self._lose(self.members)
         for member in self.members:
@@ -329,8 +329,8 @@ class Trial:
             machines.copy(mistake.origin, machines.backups)
         self.full_backups = list(machines.backups.glob("*/full-*"))
 
-        self.may_found = False
-        """Whether enough empty members to found a cluster have started without any sign of the data."""
+        self.may_bootstrap = False
+        """Whether an empty member has no way to learn of the data."""
         self.steps = []
         """The advice that was followed."""
 
@@ -344,7 +344,7 @@ class Trial:
             serving = self.observe()
         self.check_copies()
 
-        if self.may_found:
+        if self.may_bootstrap:
             return "data was out of sight"
         if serving == self.members:
             return "all serve after advice" if self.steps else "all serve"
@@ -353,24 +353,15 @@ class Trial:
 
     def start(self):
         """Starts the members in the generated order."""
-        unwarned = []
         for at in self.mistake.order:
-            member = self.members[at]
-            witnesses = [one for one in self.holders if one.is_running() and self.mistake.is_staggered]
-            member.launch()
+            self.members[at].launch()
             if self.mistake.is_staggered:
-                self.settle(member)
-            if member not in self.holders and not any(witness.is_running() for witness in witnesses):
-                unwarned.append(at)
+                self.settle(self.members[at])
 
-        is_alone = self.mistake.first_lists_only_itself and 0 in unwarned
+        is_alone = self.mistake.first_lists_only_itself and self.members[0] not in self.holders
         if not self.full_backups:
-            # With `auto`, a member founds only after all others have reported that they are empty.
-            states = [self.mistake.states[at] for at in unwarned if self.mistake.states[at] != "auto"]
-            # With `existing`, it joins a founder.
-            is_majority = len(states) >= 2 and "new" in states
-            founds_alone = is_alone and self.mistake.states[0] != "existing"
-            self.may_found = founds_alone or is_majority or not self.holders
+            bootstraps_alone = is_alone and self.mistake.states[0] != "existing"
+            self.may_bootstrap = bootstraps_alone or not self.holders
         elif is_alone or not self.holders:
             self.datasets.append(self.machines.backed_up[self.mistake.origin])
 
@@ -413,7 +404,7 @@ class Trial:
         if member in self.holders:
             is_enough = values >= self.holders[member]
         else:
-            is_enough = self.may_found or any(values >= dataset for dataset in self.datasets)
+            is_enough = self.may_bootstrap or any(values >= dataset for dataset in self.datasets)
         if not is_enough:
             raise Violation(f"{member.name} serves less than the acknowledged data: {sorted(values)}")
         # Clients write to any cluster that they reach, which makes a wrong one harder to stop.
@@ -425,10 +416,7 @@ class Trial:
         rules = [
             ("disarm its CORRUPT alarm", self.disarm),
             ("folkmoot backup restore", self.restore),
-            ("this member was created empty", self.empty),
             ("data-dir used by this member must be removed", self.empty),
-            ("a member of an existing cluster has connected", self.list_all),
-            ("cluster exists already and has this member", self.join),
             ("folkmoot member add", self.replace),
             ("add this one to it first", self.replace),
             (FORCE, self.force),
@@ -474,15 +462,6 @@ class Trial:
             self.copies[kept] = self.copies.pop(member.data_dir)
         shutil.rmtree(member.data_dir)
         return member.launch()
-
-    def list_all(self, member, _line, _serving):
-        member.flags.append(only(self.members))
-        member.kill()
-        return member.launch()
-
-    def join(self, member, _line, _serving):
-        member.kill()
-        return member.launch(EXISTING)
 
     def replace(self, member, line, serving):
         if not serving or member.is_running():

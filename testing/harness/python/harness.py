@@ -97,7 +97,7 @@ def exit_on_signals() -> None:
 
 
 def start_all(members: Sequence[Member], *flags: object) -> Sequence[Member]:
-    """Launches all members, and then waits for each: no member of a cluster is ready without a quorum."""
+    """Launches all members, and then waits for each: a new cluster needs all of them, and a restart a quorum."""
     for member in members:
         member.launch(*flags)
     for member in members:
@@ -159,6 +159,12 @@ class Site(contextlib.ExitStack):
     def address(self) -> str:
         """Reserves a port, and returns it as `host:port`."""
         return f"{HOST}:{self.port()}"
+
+    def link(self, name: str) -> Path:
+        """Returns a new link to Folkmoot, which acts as etcd's program of that name."""
+        link = Path(tempfile.mkdtemp(dir=self.folder)) / name
+        link.symlink_to(self.folkmoot)
+        return link
 
     def member(self, program: object = None, **settings: Any) -> Member:
         """Returns the only member of a new cluster, without starting it. The arguments are those of `Member`."""

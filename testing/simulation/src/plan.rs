@@ -419,10 +419,10 @@ impl Plan {
         config.time_between_flushes = std::time::Duration::from_nanos(self.flush_every);
         config.auto_repair = self.auto_repair;
         config.lease_checkpoints = self.lease_checkpoints;
-        // Several founders act as a later release, so that they agree on its entry format under faults.
+        // Several initial members act as a later release, so that they agree on its entry format under faults.
         if self.members > 1 {
             config.newest_entry_format = ENTRY_FORMAT + 1;
-            config.is_founder = true;
+            config.has_bootstrapped = true;
         }
     }
 }

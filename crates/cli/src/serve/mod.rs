@@ -199,6 +199,9 @@ fn apply_etcd_defaults(config: &mut Config) {
     // etcd never discards history on its own.
     config.compact_near_quota.get_or_insert(false);
 
+    // Tools for etcd may start only a majority of a new cluster.
+    config.bootstraps_like_etcd = true;
+
     // etcd serves every web page by default.
     for list in [&mut config.cors, &mut config.host_whitelist] {
         if list.is_empty() {

@@ -338,7 +338,7 @@ impl Schedule {
                 successor_data = successor.summary,
                 "this cluster continues a superseded history of backups, and may lack the writes of its successor: \
                  compare its keys and revision with successor_data; if this cluster has the right data, move the \
-                 successor out of the destination, and run folkmoot backup now; if it was founded empty by mistake, \
+                 successor out of the destination, and run folkmoot backup now; if it was created empty by mistake, \
                  or runs on old volumes or a repeated import, stop it, and restore the successor"
             );
         }

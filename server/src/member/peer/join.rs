@@ -1,16 +1,15 @@
-//! Startup queries that a member with no data sends to its peers. When joining an existing cluster, it looks up its
-//! member id. When bootstrapping a new cluster, it checks that it has not already run in that cluster.
+//! Startup queries that a member with no data sends to its peers. It looks up its id in an existing cluster, and checks
+//! that it has not already run under that id.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use folkmoot_core::cluster::auto::Standing;
 use folkmoot_core::types::{ClusterId, MemberId};
-use folkmoot_peer::{ClusterInfo, Dialler, FetchError, MemberInfo, PeerTls};
+use folkmoot_peer::{ClusterInfo, FetchError, MemberInfo, PeerTls};
 use folkmoot_storage::DirIdentity;
 use futures_util::future::join_all;
 
-use super::Response;
 use crate::config::InitialCluster;
 
 /// Timeout for each URL.
@@ -19,7 +18,7 @@ pub(super) const WITHIN: Duration = Duration::from_secs(2);
 const WITHOUT_MAJORITY: &str = "if the majority is lost for good, first restart one member that has data with \
                                 --force-new-cluster, which removes all others";
 const TO_START_EMPTY: &str =
-    "to create an empty cluster instead, stop all old members, and empty the data directories again";
+    "to create an empty cluster instead, stop all old members, and empty their data directories";
 
 /// Reason why a member cannot join or bootstrap a cluster.
 #[derive(Debug, thiserror::Error)]
@@ -92,22 +91,10 @@ pub enum JoinError {
         /// Its peer URLs in `--initial-cluster`.
         urls: String,
     },
-    /// The member was added to an existing cluster, but its flags say to bootstrap a new one.
-    #[error(
-        "cluster exists already and has this member: start it with --initial-cluster-state=existing; \
-         cluster={cluster} member={id}"
-    )]
-    Awaited {
-        /// Id of the cluster.
-        cluster: ClusterId,
-        /// Id of this member in it.
-        id: MemberId,
-    },
     /// A member of `--initial-cluster` belongs to a cluster without this member.
     #[error(
         "another initial member has data, and its cluster does not list this member: add it there (folkmoot member \
-         add {name} --peer-urls {urls}), then start with the flags that this prints, including \
-         --initial-cluster-state=existing; {TO_START_EMPTY}; cluster={cluster}"
+         add {name} --peer-urls {urls}), then start it again; {TO_START_EMPTY}; cluster={cluster}"
     )]
     Unlisted {
         /// Id of that cluster.
@@ -117,29 +104,12 @@ pub enum JoinError {
         /// Peer URLs of this member in `--initial-cluster`.
         urls: String,
     },
-    /// A member outside `--initial-cluster` expects a member of its cluster at this peer URL.
-    #[error(
-        "a member of an existing cluster has connected, but this data directory is empty: mount its volume, or list \
-         all members of that cluster in --initial-cluster and start again; {TO_START_EMPTY}; address={} cluster={} \
-         member={}",
-        .0.address, .0.cluster, .0.member
-    )]
-    Dialled(Dialler),
     /// The vote of this member would decide between two sets of data.
     #[error(
         "the other members have data of different clusters: stop those with the wrong data, keep their directories, \
          and start this member again; each logs its cluster-id at its start; clusters={0},{1}"
     )]
     TwoClusters(ClusterId, ClusterId),
-    /// The member wrote the first rows of a new cluster while the member with the data was down.
-    #[error(
-        "this member was created empty, but another member has data: move this data directory away, which has no \
-         keys, and start again; member-with-data={name}"
-    )]
-    CreatedEmpty {
-        /// Name of the other member.
-        name: String,
-    },
     /// Other members have the same cluster id, but another history.
     #[error(
         "other members run a second cluster with the same id, one of the two was created from empty data \
@@ -235,7 +205,7 @@ fn choose(
 
     let known: Vec<ClusterInfo> =
         responses.iter().filter_map(|response| response.as_ref().ok()).cloned().collect();
-    check_one_cluster(&known)?;
+    check_one_cluster(known.iter())?;
     check_name(&known, cluster, own_name)?;
 
     let (info, own_id) = find_own_id(responses, cluster, own_name)?;
@@ -344,8 +314,8 @@ pub fn has_data(info: &ClusterInfo) -> bool {
 }
 
 /// Checks that all responding members with data belong to the same cluster.
-fn check_one_cluster(known: &[ClusterInfo]) -> Result<(), JoinError> {
-    let mut ids = known.iter().filter(|info| has_data(info)).map(|info| info.cluster_id);
+fn check_one_cluster<'a>(known: impl Iterator<Item = &'a ClusterInfo>) -> Result<(), JoinError> {
+    let mut ids = known.filter(|info| has_data(info)).map(|info| info.cluster_id);
     let Some(first) = ids.next() else { return Ok(()) };
     match ids.find(|id| *id != first) {
         Some(second) => Err(JoinError::TwoClusters(first, second)),
@@ -357,149 +327,78 @@ fn check_one_cluster(known: &[ClusterInfo]) -> Result<(), JoinError> {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Admission {
     /// It writes the first rows that follow from its flags, as the other initial members do.
-    Found,
+    Bootstrap,
     /// It writes the same rows, after the other initial members have begun to use the cluster.
-    FoundLate,
+    BootstrapLate,
     /// It takes these ids in this cluster, and waits for a snapshot. Until then it cannot become the leader.
     Join(DirIdentity, ClusterInfo),
 }
 
-/// Decides how an empty member with the flags of a new cluster may start, given the `known` responses of the others.
-/// `identity` follows from the flags, and `token` is the cluster token unless it is the default.
-///
-/// # Errors
-/// A cluster exists, and has no unused place for this initial member. In a used place, the member could vote twice in
-/// a term or lose entries that it acknowledged.
-pub fn admission(
-    known: &[ClusterInfo],
-    cluster: &InitialCluster,
-    own_name: &str,
-    identity: DirIdentity,
-    token: Option<&str>,
-) -> Result<Admission, JoinError> {
-    // `used` are the responses of members with data. `blank` are those with only the first rows of a new cluster.
-    let (used, mut blank): (Vec<_>, Vec<_>) =
-        known.iter().filter(|info| !info.members.is_empty()).cloned().partition(has_data);
-    // `Admission::Found` means that this member founds the cluster, by writing its first rows.
-    if used.is_empty() {
-        blank.retain(|info| !is_earlier(info, token));
-        check_new(&blank, cluster, own_name, identity)?;
-        return Ok(Admission::Found);
-    }
-
-    check_one_cluster(&used)?;
-    let cluster_id = used[0].cluster_id;
-    let member_id = match check_new(&used, cluster, own_name, identity) {
-        Ok(()) => identity.member_id,
-        // The cluster has an unused place for this member, under other ids than the flags give.
-        Err(JoinError::Awaited { id, .. }) => id,
-        Err(error) => return Err(error),
-    };
-
-    let Some((info, own_member)) = find_member(&used, member_id) else {
-        let urls = listed_urls(cluster, own_name).join(",");
-        return Err(JoinError::Unlisted { cluster: cluster_id, name: own_name.to_owned(), urls });
-    };
-    // Only initial members have a name before their first start, so this place is for a member that was added later.
-    if own_member.name.is_empty() {
-        return Err(JoinError::Awaited { cluster: cluster_id, id: member_id });
-    }
-
-    // As a founder, this member could form a majority with one that has lost its data and has been created again.
-    let has_emptied_founder = blank.iter().any(|other| match other.standing {
-        Standing::Blank(id) => find_member(&used, id).is_some_and(|(_, member)| member.disk_id.is_some()),
-        _ => false,
-    });
-
-    // Restores and imports have other ids than the flags give, and their logs do not start from an empty store.
-    let place = DirIdentity { cluster_id, member_id };
-    if place == identity && !has_emptied_founder {
-        return Ok(Admission::FoundLate);
-    }
-    Ok(Admission::Join(place, info.clone()))
+/// An entry in the member table of an existing cluster under which no process has run yet.
+#[derive(Clone, Copy, Debug)]
+pub struct Place<'a> {
+    /// The response that lists it.
+    info: &'a ClusterInfo,
+    member: &'a MemberInfo,
 }
 
-/// Returns the first response that lists a member, and the member's entry in it.
-fn find_member(responses: &[ClusterInfo], id: MemberId) -> Option<(&ClusterInfo, &MemberInfo)> {
-    responses.iter().find_map(|info| {
-        let member = info.members.iter().find(|member| member.id == id)?;
-        Some((info, member))
-    })
-}
+impl Place<'_> {
+    /// Returns whether it comes from `member add`. All other members have a name before their first start.
+    pub fn is_added_by_operator(&self) -> bool {
+        self.member.name.is_empty()
+    }
 
-/// Checks that a member that has only the first rows of a new cluster fits the members with data.
-///
-/// # Errors
-/// `CreatedEmpty` if one of them belongs to another cluster, or does not list this member with this disk.
-pub fn check_blank(
-    responses: &[Response<'_>],
-    own_identity: DirIdentity,
-    disk_id: u64,
-) -> Result<(), JoinError> {
-    let is_own = |member: &MemberInfo| {
-        member.id == own_identity.member_id && member.disk_id.is_none_or(|id| id == disk_id)
-    };
-    let fits =
-        |info: &ClusterInfo| info.cluster_id == own_identity.cluster_id && info.members.iter().any(is_own);
-
-    for (member, response) in responses {
-        if response.as_ref().is_ok_and(|info| has_data(info) && !fits(info)) {
-            return Err(JoinError::CreatedEmpty { name: member.name.clone() });
+    /// Returns how a member takes this place, if `initial` are the ids that follow from its flags.
+    pub fn admission(&self, initial: DirIdentity) -> Admission {
+        let identity = DirIdentity { cluster_id: self.info.cluster_id, member_id: self.member.id };
+        // Under any other ids, as after a restore, the cluster did not begin with the rows that the flags give.
+        if identity == initial {
+            Admission::BootstrapLate
+        } else {
+            Admission::Join(identity, self.info.clone())
         }
     }
-    Ok(())
 }
 
-/// Returns whether a response is from an earlier cluster: one with another token than the `given` one.
-fn is_earlier(info: &ClusterInfo, given: Option<&str>) -> bool {
-    given.is_some_and(|token| !info.token.is_empty() && info.token != token)
-}
-
-/// Checks that no response contradicts a first start of this member with `identity`. Fails with `Bootstrapped` if it
-/// has already run, `FormerMember` if it was removed, and `Awaited` if it is listed under other ids.
+/// Finds this member's place in the responses of the members `with_data`, of which there must be at least one.
 ///
-/// Looks this member up by its peer URLs. If no member has these URLs, they may have been changed, so the lookup falls
-/// back to the id. Ids are the second choice for two reasons: the computed cluster id depends on `--initial-cluster`,
-/// which may have been edited since bootstrap, and the id of a member added later cannot be computed at all.
-fn check_new(
-    known: &[ClusterInfo],
+/// Looks the member up by its peer URLs, because the id of an added member does not follow from its flags. If no member
+/// has these URLs, they may have been changed, so the lookup falls back to `initial_id`.
+///
+/// # Errors
+/// The cluster has no unused place for this member. In a used one, it could vote twice in a term, or lose entries that
+/// it has acknowledged.
+pub fn find_place<'a>(
+    with_data: &[&'a ClusterInfo],
     cluster: &InitialCluster,
     own_name: &str,
-    identity: DirIdentity,
-) -> Result<(), JoinError> {
+    initial_id: MemberId,
+) -> Result<Place<'a>, JoinError> {
+    check_one_cluster(with_data.iter().copied())?;
     let own_urls = listed_urls(cluster, own_name);
-    let mut awaited = None;
-    for info in known {
-        let at_own_url = |member: &&MemberInfo| member.peer_urls.iter().any(|url| own_urls.contains(url));
-        let has_own_id = |member: &&MemberInfo| member.id == identity.member_id;
-        let own_member =
-            info.members.iter().find(at_own_url).or_else(|| info.members.iter().find(has_own_id));
+    let is_removed = |id| with_data.iter().any(|info| info.removed.contains(&id));
 
-        match own_member {
-            Some(own_member) if own_member.disk_id.is_some() || !own_member.client_urls.is_empty() => {
-                return Err(bootstrapped(own_member.id, cluster, own_name));
-            }
-            Some(own_member)
-                if (info.cluster_id, own_member.id) != (identity.cluster_id, identity.member_id) =>
-            {
-                // Keep looking: a later response may show that this member has already run.
-                awaited = Some(JoinError::Awaited { cluster: info.cluster_id, id: own_member.id });
-            }
-            None if info.removed.contains(&identity.member_id) => {
-                let name = own_name.to_owned();
-                return Err(JoinError::FormerMember {
-                    id: identity.member_id,
-                    name,
-                    urls: own_urls.join(","),
-                });
-            }
-            _ => {}
+    let mut place = None;
+    for &info in with_data {
+        // A lagging peer may still list the removed member that this one replaces.
+        let members = || info.members.iter().filter(|member| !is_removed(member.id));
+        let by_url = members().find(|member| member.peer_urls.iter().any(|url| own_urls.contains(url)));
+        let Some(member) = by_url.or_else(|| members().find(|member| member.id == initial_id)) else {
+            continue;
+        };
+        if member.disk_id.is_some() || !member.client_urls.is_empty() {
+            return Err(bootstrapped(member.id, cluster, own_name));
         }
+        // Keep looking: a later response may show that this member has already run.
+        place = Some(Place { info, member });
     }
 
-    match awaited {
-        Some(error) => Err(error),
-        None => Ok(()),
+    let name = own_name.to_owned();
+    let urls = own_urls.join(",");
+    match place {
+        Some(place) => Ok(place),
+        None if is_removed(initial_id) => Err(JoinError::FormerMember { id: initial_id, name, urls }),
+        None => Err(JoinError::Unlisted { cluster: with_data[0].cluster_id, name, urls }),
     }
 }
 
@@ -559,71 +458,41 @@ mod tests {
     }
 
     #[test]
-    fn an_earlier_cluster_is_detected_only_if_both_tokens_are_set_and_differ() {
-        let of = |token: &str| ClusterInfo { token: token.into(), ..info(vec![]) };
-        assert!(is_earlier(&of("old"), Some("new")));
-        assert!(!is_earlier(&of("old"), None) && !is_earlier(&of("old"), Some("old")));
-        assert!(!is_earlier(&of(""), Some("new")), "an older version stored no token");
-    }
-
-    #[test]
-    fn a_bootstrapping_member_is_matched_by_peer_urls_before_its_id() {
+    fn an_empty_member_is_matched_by_peer_urls_before_its_id() {
         let given = cluster(&[("a", &["http://a:1"]), ("b", &["http://b:1"])]);
-        let own = DirIdentity { cluster_id: ClusterId(7), member_id: MemberId(2) };
+        let find =
+            |members| find_place(&[&info(members)], &given, "b", MemberId(2)).map(|place| place.member.id);
         let served = |member| MemberInfo { disk_id: Some(5), ..member };
-        let check = |info| check_new(&[info], &given, "b", own);
-        let message = |members| check(info(members)).expect_err("is refused").to_string();
-        check(info(vec![served(member(1, &["http://a:1"]))])).expect("the member is unknown to its peers");
         // The member has other URLs now, and a new member has its old one.
         let moved = served(member(2, &["http://b:9"]));
-        assert!(message(vec![moved.clone()]).starts_with("member 2 has already been bootstrapped"));
         let new = member(3, &["http://b:1"]);
-        assert!(message(vec![moved.clone(), served(new.clone())]).contains("folkmoot member remove 3,"));
-        assert!(message(vec![moved, new.clone()]).contains("cluster exists already"));
-        // Removed and added again: it must join the existing cluster, although the cluster id equals the computed one.
-        let same = ClusterInfo { cluster_id: own.cluster_id, ..info(vec![new]) };
-        let again = check(ClusterInfo { removed: vec![own.member_id], ..same });
-        assert!(matches!(again, Err(JoinError::Awaited { id: MemberId(3), .. })), "{again:?}");
+
+        assert!(matches!(find(vec![member(1, &["http://a:1"])]), Err(JoinError::Unlisted { .. })));
+        assert!(matches!(find(vec![moved.clone()]), Err(JoinError::Bootstrapped { id: MemberId(2), .. })));
+        assert!(matches!(find(vec![moved.clone(), new.clone()]), Ok(MemberId(3))));
+        assert!(matches!(
+            find(vec![moved, served(new)]),
+            Err(JoinError::Bootstrapped { id: MemberId(3), .. })
+        ));
     }
 
     #[test]
-    fn an_empty_member_founds_beside_data_only_as_a_late_member_of_the_same_empty_start() {
-        let given = cluster(&[("a", &["http://a:1"]), ("b", &["http://b:1"]), ("c", &["http://c:1"])]);
+    fn only_a_late_member_of_the_same_bootstrap_writes_its_own_first_rows() {
+        let given = cluster(&[("a", &["http://a:1"]), ("b", &["http://b:1"])]);
         let own = DirIdentity { cluster_id: ClusterId(1), member_id: MemberId(2) };
         let admit = |known: &[&ClusterInfo]| {
-            let known = Vec::from_iter(known.iter().copied().cloned());
-            admission(&known, &given, "b", own, Some("another token"))
+            find_place(known, &given, "b", own.member_id).map(|place| place.admission(own))
         };
-        let served = MemberInfo { disk_id: Some(5), ..member(3, &["http://c:1"]) };
-        let with_place = |id| {
-            let place = MemberInfo { name: "b".into(), ..member(id, &["http://b:1"]) };
-            ClusterInfo { token: "token".into(), ..info(vec![place, served.clone()]) }
-        };
-        let same = with_place(2);
-        let imported = with_place(9);
+        let same = info(vec![member(2, &["http://b:1"])]);
+        let imported = info(vec![member(9, &["http://b:1"])]);
         let restored = ClusterInfo { cluster_id: ClusterId(8), ..same.clone() };
-        let emptied = ClusterInfo { standing: Standing::Blank(served.id), ..same.clone() };
+        let added_again = ClusterInfo { removed: vec![own.member_id], ..imported.clone() };
 
-        assert!(matches!(admit(&[&same]), Ok(Admission::FoundLate)));
-        for with_data in [&same, &imported, &restored] {
-            let place = DirIdentity { cluster_id: with_data.cluster_id, member_id: with_data.members[0].id };
-            assert_eq!(admit(&[&emptied, with_data]).unwrap(), Admission::Join(place, with_data.clone()));
-        }
+        assert!(matches!(admit(&[&same]), Ok(Admission::BootstrapLate)));
         assert!(matches!(admit(&[&imported]), Ok(Admission::Join(..))));
+        assert!(matches!(admit(&[&restored]), Ok(Admission::Join(..))));
+        assert!(matches!(admit(&[&added_again, &same]), Ok(Admission::Join(..))));
         assert!(matches!(admit(&[&same, &restored]), Err(JoinError::TwoClusters(..))));
-        assert!(matches!(admit(&[&info(vec![served])]), Err(JoinError::Unlisted { .. })));
-    }
-
-    #[test]
-    fn a_blank_member_fits_only_a_cluster_that_lists_it_without_another_disk() {
-        let own = DirIdentity { cluster_id: ClusterId(1), member_id: MemberId(2) };
-        let fits = |info| check_blank(&[(&Default::default(), Ok(info))], own, 5).is_ok();
-        let with_disk = |disk_id| info(vec![MemberInfo { disk_id, ..member(2, &[]) }]);
-
-        assert!(fits(with_disk(None)) && fits(with_disk(Some(5))));
-        assert!(!fits(with_disk(Some(6))));
-        assert!(!fits(ClusterInfo { cluster_id: ClusterId(8), ..with_disk(None) }));
-        assert!(!fits(ClusterInfo { removed: vec![own.member_id], ..info(vec![member(3, &[])]) }));
     }
 
     #[test]

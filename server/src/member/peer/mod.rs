@@ -40,7 +40,7 @@ pub use hash_message::HashMessage;
 pub(crate) use hash_message::Step;
 use heartbeats::Heartbeats;
 pub(crate) use join::fetch_each;
-pub use join::{Admission, JoinError, admission, block_on, check_blank, find_cluster, has_data};
+pub use join::{Admission, JoinError, Place, block_on, find_cluster, find_place, has_data};
 pub use member_lookup::peer_members;
 use member_lookup::{AddressBook, URL_EVENTS_MAX, UrlEvent};
 pub use newcomer::{Response, query_others, serve_as_newcomer, wait_for_contacts};
@@ -233,7 +233,7 @@ fn listen(
 }
 
 /// Returns whether the running member `id` may have voted or may have data.
-pub fn standing(id: MemberId, published: &Published) -> Standing {
+fn standing(id: MemberId, published: &Published) -> Standing {
     // A restore writes the cluster version. A new cluster sets it after its first election.
     let is_restored = !published.cluster_version().is_empty();
     Standing::of_member(id, Term(published.term()), LogIndex(published.applied()), is_restored)

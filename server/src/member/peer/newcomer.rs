@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use folkmoot_core::cluster::Member;
 use folkmoot_core::types::{ClusterId, MemberId};
-use folkmoot_peer::{ClusterInfo, Dialler, FetchError, PeerTls, fetch_cluster, serve_description};
+use folkmoot_peer::{ClusterInfo, FetchError, PeerTls, fetch_cluster, serve_description};
 use futures_util::future::join_all;
 use tokio::net::TcpSocket;
 use tokio::runtime::Handle;
@@ -18,7 +18,7 @@ use crate::member::{Certificates, StartError};
 
 const LOG_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Answers queries with `describe`, and passes the members that connect to `on_dial`, until the current runtime ends.
+/// Answers queries with `describe` until the current runtime ends.
 ///
 /// # Errors
 /// A peer port cannot be used.
@@ -26,12 +26,10 @@ pub fn serve_as_newcomer(
     sockets: &[PeerSocket],
     certificates: &Certificates,
     describe: impl Fn() -> ClusterInfo + Clone + Send + 'static,
-    on_dial: impl Fn(Dialler) + Clone + Send + 'static,
 ) -> Result<(), StartError> {
     let sockets = sockets.iter().map(duplicate).collect::<io::Result<_>>().map_err(JoinError::from)?;
     for listener in listen(sockets, certificates.peer_acceptor.as_ref(), &Handle::current())? {
-        serve_description(listener, certificates.peers.clone(), describe.clone(), on_dial.clone())
-            .map_err(JoinError::from)?;
+        serve_description(listener, certificates.peers.clone(), describe.clone()).map_err(JoinError::from)?;
     }
     Ok(())
 }

@@ -130,7 +130,7 @@ async fn a_restart_of_all_members_keeps_keys_and_members() {
 }
 
 #[tokio::test]
-async fn a_new_token_founds_a_new_cluster_only_after_the_old_one_has_stopped() {
+async fn a_new_token_bootstraps_a_new_cluster_only_after_the_old_one_has_stopped() {
     let mut cluster = Cluster::start(3);
     cluster.put(0, "a", "old").await;
     let old = cluster.wait_for_members(3).await;
@@ -145,9 +145,7 @@ async fn a_new_token_founds_a_new_cluster_only_after_the_old_one_has_stopped() {
     assert!(refusal().contains("stop all old members"));
     cluster.lose(1).await;
     cluster.lose(2).await;
-    assert!(refusal().contains("remove the file LOCK"), "a repeated start must not create the cluster");
 
-    std::fs::remove_file(config.data_dir.join("LOCK")).unwrap();
     cluster.start_again(&[0, 1, 2]);
     assert_eq!(cluster.get(0, "a").await, None);
     let new = cluster.wait_for_members(3).await;

@@ -36,6 +36,10 @@ async fn a_member_keeps_its_data_when_emptied_members_create_the_cluster_again()
     let dir = tempfile::tempdir().unwrap();
     let nodes = configs(&dir, 3).into_iter().map(|config| Node { config, server: None }).collect();
     let mut cluster = Cluster { nodes, dir };
+    // Only etcd's rule lets a majority create a cluster.
+    for node in &mut cluster.nodes {
+        node.config.bootstraps_like_etcd = true;
+    }
     // Member 1 never runs in the first cluster, so member 2 has no disk id for it.
     cluster.start_again(&[0, 2]);
     let database = cluster.dir.path().join("m2/member/db");

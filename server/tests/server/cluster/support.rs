@@ -55,7 +55,7 @@ pub struct Cluster {
     pub dir: TempDir,
 }
 
-/// Starts servers concurrently: a member of a new cluster does not serve before a majority has started.
+/// Starts servers concurrently: a member of a new cluster does not serve before all have started.
 pub fn start_all(configs: Vec<Config>) -> Vec<Result<Server, StartError>> {
     std::thread::scope(|scope| {
         let starts: Vec<_> =

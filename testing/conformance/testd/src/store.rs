@@ -316,7 +316,7 @@ impl Store {
             config
         };
         let configs: Vec<_> = which.iter().map(config).collect();
-        // Members of a new cluster do not serve before a majority runs, so they must be started concurrently.
+        // Members of a new cluster do not serve before all of them run, so they must be started concurrently.
         let servers: Vec<_> = std::thread::scope(|scope| {
             let start = |config| scope.spawn(move || folkmoot_server::Server::start(config));
             let starts: Vec<_> = configs.into_iter().map(start).collect();

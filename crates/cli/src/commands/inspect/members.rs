@@ -1,5 +1,6 @@
 //! Queries each member directly for its status, key count, hash and clients.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use folkmoot_client::{Client, ClientActivity, ErrorKind, Get, Keys};
@@ -13,7 +14,7 @@ use futures_util::future::{LocalBoxFuture, Shared, join_all, select_ok};
 use tokio::time::Instant;
 
 use super::checks::Cluster;
-use super::{before, reason};
+use super::{before, reason, waiting};
 use crate::commands::endpoint::{Scope, endpoints};
 use crate::context::Context;
 use crate::failure::{Failure, Result};
@@ -173,8 +174,8 @@ pub async fn reach(context: &Context, deadline: Instant) -> Result<Cluster> {
 
 /// Explains why no endpoint has returned the member list. `last` is the failure that came last.
 fn nothing_checked(context: &Context, attempts: &[Attempt<'_>], last: &Failure) -> Failure {
-    let mut failures = attempts.iter().filter_map(|attempt| attempt.peek()?.as_ref().err());
-    if let Some(usage) = failures.find(|failure| failure.is_usage()) {
+    let failures = || attempts.iter().filter_map(|attempt| attempt.peek()?.as_ref().err());
+    if let Some(usage) = failures().find(|failure| failure.is_usage()) {
         return usage.clone();
     }
 
@@ -182,10 +183,11 @@ fn nothing_checked(context: &Context, attempts: &[Attempt<'_>], last: &Failure) 
         Some(_) => "check the password, and that a majority runs, which a login needs",
         None => "check that a majority runs",
     };
+    let reasons = BTreeSet::from_iter(failures().chain([last]).map(Failure::message));
     let endpoints = context.connect.endpoints.join(",");
     Failure::new(format!(
         "no member returns its status ({}), so nothing was checked: {needs}; endpoints={endpoints}",
-        last.message()
+        Vec::from_iter(reasons).join("; ")
     ))
 }
 
@@ -237,7 +239,20 @@ async fn reach_member(
     }
 }
 
+/// Requests the status at `endpoint`. Fails with the reason of an empty member that waits there.
 async fn connect(context: &Context, endpoint: &str) -> Result<ReachableMember> {
+    // The client retries a waiting member until the deadline, so this query can't come after its failure.
+    let waits = async {
+        tokio::time::sleep(HEAD_START).await;
+        waiting::reason(&context.connect, endpoint).await
+    };
+    tokio::select! {
+        reached = request_status(context, endpoint) => reached,
+        Some(reason) = waits => Err(Failure::new(reason)),
+    }
+}
+
+async fn request_status(context: &Context, endpoint: &str) -> Result<ReachableMember> {
     let client = context.member(endpoint).await?;
     let status = client.messages().status_with_real_version(endpoint).await?;
     Ok(ReachableMember { endpoint: endpoint.to_owned(), status, client: Some(client) })

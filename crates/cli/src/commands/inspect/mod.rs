@@ -25,6 +25,7 @@ mod checks;
 mod members;
 mod report;
 mod sample;
+mod waiting;
 
 use advice::{Advice, Check, FirstStep, Verdict};
 use checks::Cluster;

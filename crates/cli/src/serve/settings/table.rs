@@ -124,7 +124,7 @@ settings! {
             |config, text| text_into(&mut config.initial_cluster, text);
         "initial-cluster-token" "TEXT" "etcd-cluster" "Token of a new cluster; distinguishes clusters with the same members" =>
             |config, text| text_into(&mut config.initial_cluster_token, text);
-        "initial-cluster-state" "new|existing|auto" "new" "Create a new cluster, or join an existing one; auto creates one only if all initial members are empty, and replaces a member that has lost its data" =>
+        "initial-cluster-state" "new|existing|auto" "new" "Create a cluster once all initial members report that they are empty, or only join an existing one; auto is like new, and also replaces a member that has lost its data" =>
             |config, text| only(&["new", "existing", "auto"], text).and_then(|()| text_into(&mut config.initial_cluster_state, text));
         "strict-reconfig-check" SWITCH "true" "Reject membership changes that would cost the quorum" =>
             |config, text| switch_into(&mut config.strict_reconfig_check, text);

@@ -333,8 +333,8 @@ fn new_members_may_be_killed_while_they_wait_for_each_other() {
         // Started alone, a member of a new three-member cluster waits for its peers. Either signal must stop it during
         // that wait.
         members.0[0].spawn();
-        eventually("the open data directory", || {
-            members.0[0].log().contains("opened the data directory").then_some(())
+        eventually("the report of the wait", || {
+            members.0[0].log().contains("waiting for m1 (does not answer), m2").then_some(())
         });
         members.0[0].process.signal(signal);
         assert_eq!(members.0[0].wait().signal(), Some(signal.as_raw()));

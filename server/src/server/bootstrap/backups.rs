@@ -22,10 +22,8 @@ const CHOICES_MAX: usize = 8;
 pub enum Listing {
     /// The destination has not been listed, for this reason.
     Unknown(String),
-    /// There is no destination, or it has no backup.
+    /// There is no destination, it has no backup, or `--abandon-history` covers its backups.
     Clear,
-    /// There are backups, and `--abandon-history` covers them.
-    Abandoned,
     /// There are backups.
     Found {
         /// See [`competing`].
@@ -40,7 +38,7 @@ impl Listing {
     pub fn report(&self) -> BackupReport {
         match self {
             Self::Unknown(_) => BackupReport::Unlisted,
-            Self::Clear | Self::Abandoned => BackupReport::Clear,
+            Self::Clear => BackupReport::Clear,
             Self::Found { consent, .. } => BackupReport::Found(consent.clone()),
         }
     }
@@ -83,7 +81,7 @@ fn list(settings: &Backups, cluster: &InitialCluster) -> Listing {
     if !histories.iter().any(History::is_written) {
         return Listing::Clear;
     }
-    let Some(consent) = missing_consent(settings, &histories) else { return Listing::Abandoned };
+    let Some(consent) = missing_consent(settings, &histories) else { return Listing::Clear };
 
     let choices = competing(&histories, cluster).into_iter().map(|history| Choice {
         name: history.name.clone(),
