@@ -5,13 +5,28 @@
 //! Otherwise it offers a new id, which the members add with [`replace`].
 //!
 //! Invariants:
-//! - An id under which a member may have voted or acknowledged an entry never gets a second disk.
+//! - An id under which a member may have voted or acknowledged an entry never gets a second disk. As with `existing`,
+//!   an id from `member add` is protected only once its member has published its name.
 //! - The members never remove an id that an operator has added for a newcomer, which may be joining under it.
 //! - A newcomer that has offered a new id never takes its initial id, which the members may be removing.
 
 use super::Member;
 use crate::mutant::mutant;
 use crate::types::{LogIndex, MemberId, Term};
+
+/// An offered id ends in this many bits of the initial id. An id from `member add` is a hash, and almost never does.
+const SUFFIX_BITS: u32 = 24;
+const SUFFIX_MASK: u64 = (1 << SUFFIX_BITS) - 1;
+
+/// Returns the id that a process offers in place of `initial`. Each process needs its own `number`.
+pub fn offered_id(initial: MemberId, number: u64) -> MemberId {
+    MemberId(((number << SUFFIX_BITS) | (initial.0 & SUFFIX_MASK)).max(1))
+}
+
+/// Returns whether the member at the URLs of `initial` comes from `member add`, and has not published its name yet.
+pub fn is_added_by_operator(id: MemberId, name: &str, initial: MemberId) -> bool {
+    name.is_empty() && id.0 & SUFFIX_MASK != initial.0 & SUFFIX_MASK
+}
 
 /// State that a process reports on its peer port.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -62,7 +77,7 @@ pub enum Decision {
 pub struct Newcomer {
     /// Id that follows from its peer URLs and the cluster token.
     pub initial: MemberId,
-    /// An id that no other process uses.
+    /// An [`offered_id`] that no other process uses.
     pub offered: MemberId,
     /// Whether there is evidence of an existing cluster. It is never reset.
     pub cluster_exists: bool,
@@ -121,12 +136,11 @@ pub fn replace(members: &[Member], initial: &Member, standing: Standing) -> Opti
     match member_at(members, initial) {
         // An observer would come back as a voter.
         Some(member) if member.id == offered || member.observer => None,
-        // An operator has added this id, and the newcomer takes it. Replacements have a name from the start.
-        Some(member) if member.name.is_empty() => None,
+        // The newcomer takes this id.
+        Some(member) if is_added_by_operator(member.id, &member.name, initial.id) => None,
         Some(lost) => Some(Change::Remove(lost.id)),
         None => Some(Change::Add(Member {
             id: offered,
-            name: initial.name.clone(),
             peer_urls: initial.peer_urls.clone(),
             learner: !mutant!("a_newcomer_is_added_as_a_voter"),
             ..Member::default()
@@ -150,11 +164,13 @@ mod tests {
     #[test]
     fn an_unused_id_is_removed_only_if_no_operator_has_added_it() {
         let initial = initial_member(MemberId(1));
-        let offers = |id| Standing::Replacing { initial: initial.id, offered: MemberId(id) };
+        let offers =
+            |number| Standing::Replacing { initial: initial.id, offered: offered_id(initial.id, number) };
         let Some(Change::Add(automatic)) = replace(&[], &initial, offers(8)) else { panic!("is not added") };
-        let explicit = Member { name: String::new(), ..automatic.clone() };
+        let explicit = Member { id: MemberId(7), ..automatic.clone() };
+        let removal = Change::Remove(automatic.id);
 
-        assert_eq!(replace(&[automatic], &initial, offers(9)), Some(Change::Remove(MemberId(8))));
+        assert_eq!(replace(&[automatic], &initial, offers(9)), Some(removal));
         assert_eq!(replace(&[explicit], &initial, offers(9)), None);
     }
 

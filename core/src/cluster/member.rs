@@ -9,7 +9,7 @@ use crate::types::{ClusterId, MemberId};
 pub struct Member {
     /// Id of the member.
     pub id: MemberId,
-    /// Name of the member. After `member add`, it is empty until the member has started and published it.
+    /// Name of the member; empty until it has started and published its name.
     pub name: String,
     /// URLs at which other members reach this one.
     pub peer_urls: Vec<String>,

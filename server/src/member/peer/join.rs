@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use folkmoot_core::cluster::auto::Standing;
+use folkmoot_core::cluster::auto::{self, Standing};
 use folkmoot_core::types::{ClusterId, MemberId};
 use folkmoot_peer::{ClusterInfo, FetchError, MemberInfo, PeerTls};
 use folkmoot_storage::DirIdentity;
@@ -343,9 +343,9 @@ pub struct Place<'a> {
 }
 
 impl Place<'_> {
-    /// Returns whether it comes from `member add`. All other members have a name before their first start.
-    pub fn is_added_by_operator(&self) -> bool {
-        self.member.name.is_empty()
+    /// Returns whether it comes from `member add`, if `initial_id` follows from this member's flags.
+    pub fn is_added_by_operator(&self, initial_id: MemberId) -> bool {
+        auto::is_added_by_operator(self.member.id, &self.member.name, initial_id)
     }
 
     /// Returns how a member takes this place, if `initial` are the ids that follow from its flags.

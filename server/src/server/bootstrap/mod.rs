@@ -12,8 +12,7 @@ mod tests;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use folkmoot_core::cluster::auto::{Newcomer, Standing};
-use folkmoot_core::types::MemberId;
+use folkmoot_core::cluster::auto::{Newcomer, Standing, offered_id};
 use folkmoot_peer::{ClusterInfo, PeerTls};
 use folkmoot_storage::{DataDir, StorageError};
 use tokio::sync::watch;
@@ -61,7 +60,7 @@ pub fn wait(
     let was_used = DataDir::was_used(&config.data_dir)?;
     let newcomer = Newcomer {
         initial: new.identity.member_id,
-        offered: MemberId(rand::random::<u64>().max(1)),
+        offered: offered_id(new.identity.member_id, rand::random()),
         cluster_exists: was_used,
     };
     let member = EmptyMember { config, state, cluster: &cluster, new: &new, newcomer };

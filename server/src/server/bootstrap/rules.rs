@@ -172,7 +172,8 @@ impl EmptyMember<'_> {
             return Ok(Step::LookUp);
         }
         let place = self.find_place(with_data);
-        if !self.is_replaceable() || place.as_ref().is_ok_and(Place::is_added_by_operator) {
+        let is_added = place.as_ref().is_ok_and(|place| place.is_added_by_operator(self.newcomer.initial));
+        if is_added || !self.is_replaceable() {
             return Ok(Step::Start(place?.admission(self.new.identity)));
         }
 

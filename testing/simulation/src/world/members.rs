@@ -169,9 +169,7 @@ impl World {
         }
         let known = running.node.status().members.iter().find(|member| member.id == host.id).cloned();
         let command = match known {
-            Some(known) if known.name != member(host.id, known.learner).name => {
-                codec::cluster::publish(&member(host.id, known.learner))
-            }
+            Some(known) if known.name.is_empty() => codec::cluster::publish(&member(host.id, known.learner)),
             Some(known) if known.disk_id == 0 => codec::cluster::member_disk(host.id, host.disk_id),
             Some(_) => return,
             // The member is not in its own member list yet.

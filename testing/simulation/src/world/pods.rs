@@ -89,7 +89,7 @@ impl World {
         self.pods[pod].process = is_vacant.then(|| NewcomerProcess {
             rule: Newcomer {
                 initial: initial_id(pod),
-                offered: self.take_member_id(),
+                offered: auto::offered_id(initial_id(pod), self.take_member_id().0),
                 cluster_exists: false,
             },
             reports: Vec::new(),
