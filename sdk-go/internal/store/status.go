@@ -100,7 +100,8 @@ func faultOf(reply *status.Status, wasSent bool) fault {
 	case isTokenText(text):
 		return badToken
 	case containsAny(text, "etcdserver: no leader", "etcdserver: too many requests", "etcdserver: not capable",
-		"rpc not supported for learner", "raft proposal dropped"):
+		"rpc not supported for learner", "raft proposal dropped",
+		"folkmoot: member is out of service", "there is no connection available"):
 		return busy
 	case isInterrupted:
 		return unanswered

@@ -139,6 +139,8 @@ pub(crate) fn fault(status: &Status) -> Fault {
     match status.code() {
         Code::Unavailable => match message {
             "etcdserver: no leader" => Fault::Busy,
+            // Like a refused connection, this makes later calls avoid the member.
+            _ if message.starts_with("folkmoot: member is out of service") => Fault::NotSent,
             _ => Fault::Ambiguous,
         },
         Code::DeadlineExceeded | Code::Cancelled | Code::Internal => Fault::Ambiguous,
@@ -208,6 +210,7 @@ mod tests {
         let status = Status::unavailable("etcdserver: request timed out");
         assert_eq!(fault(&status), Fault::Ambiguous);
         assert_eq!(fault(&Status::unavailable("etcdserver: no leader")), Fault::Busy);
+        assert_eq!(fault(&Status::unavailable("folkmoot: member is out of service")), Fault::NotSent);
         assert_eq!(fault(&Status::unknown("raft proposal dropped")), Fault::Busy);
         assert_eq!(fault(&Status::invalid_argument("etcdserver: key is not provided")), Fault::Refused);
     }
