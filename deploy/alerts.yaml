@@ -41,13 +41,22 @@ groups:
           runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/alerts.md#folkmootstatecorrupt
       - alert: FolkmootSpaceAlarm
         expr: >-
-          etcd_debugging_server_alarms{job="folkmoot",alarm_type="NOSPACE"} > 0
+          etcd_debugging_server_alarms{job="folkmoot",alarm_type="NOSPACE"} > 0 or folkmoot_space_exhausted{job="folkmoot"} > 0
         for: 0m
         labels:
           severity: critical
         annotations:
-          summary: 'All members reject writes for lack of space (alarm of member {{ $labels.server_id }})'
+          summary: 'All members reject writes for lack of space (seen by {{ $labels.instance }})'
           runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/alerts.md#folkmootspacealarm
+      - alert: FolkmootDiskFull
+        expr: >-
+          folkmoot_out_of_service{job="folkmoot"} > 0 unless folkmoot_state_corrupt{job="folkmoot"} > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: '{{ $labels.instance }} serves no clients because of a full disk'
+          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/alerts.md#folkmootdiskfull
       - alert: FolkmootDiskNearlyFull
         expr: >-
           folkmoot_disk_free_bytes{job="folkmoot"} < 2 * folkmoot_disk_reserved_bytes{job="folkmoot"}
@@ -230,13 +239,22 @@ groups:
           runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/alerts.md#folkmootdatamissing
       - alert: FolkmootDataDamaged
         expr: >-
-          folkmoot_scrub_damaged{job="folkmoot"} > 0
+          folkmoot_data_damaged{job="folkmoot"} > 0
         for: 0m
         labels:
           severity: critical
         annotations:
-          summary: 'The scrub has found damage in the database of {{ $labels.instance }}'
+          summary: '{{ $labels.instance }} has found damage in its data'
           runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/alerts.md#folkmootdatadamaged
+      - alert: FolkmootMemberRepaired
+        expr: >-
+          folkmoot_repairs_total{job="folkmoot"} > 0 and time() - folkmoot_last_repair_timestamp_seconds{job="folkmoot"} < 86400
+        for: 0m
+        labels:
+          severity: warning
+        annotations:
+          summary: '{{ $labels.instance }} has repaired damaged data, and its disk may be failing'
+          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/alerts.md#folkmootmemberrepaired
       - alert: FolkmootScrubOverdue
         expr: >-
           folkmoot_scrub_overdue{job="folkmoot"} > 0

@@ -86,6 +86,8 @@ errors! {
     NoSpace = ResourceExhausted, "etcdserver: mvcc: database space exceeded";
     /// The engine cannot write because the disk is full. Not in etcd.
     DiskFull = ResourceExhausted, "etcdserver: disk of this member is full, free some space first";
+    /// This member has not started the request, and another one should get it. Not in etcd.
+    OutOfService = Unavailable, "folkmoot: member is out of service";
     /// No lease has this id.
     LeaseNotFound = NotFound, "etcdserver: requested lease not found";
     /// A lease with this id already exists.
@@ -215,6 +217,9 @@ pub enum Fatal {
     /// Bytes on disk are not in the format that this version writes.
     #[error("stored data is damaged: {0}")]
     Damaged(String),
+    /// The log lacks entries that this member has acknowledged, and may also lack a vote.
+    #[error("stored data is damaged: {0}")]
+    LogLost(String),
     /// A log entry cannot be decoded: a newer version wrote it, or it is damaged.
     #[error("log entry cannot be read: {0}")]
     Entry(String),
@@ -237,6 +242,17 @@ pub enum Fatal {
     NewerFormat {
         /// The format found.
         format: u64,
+    },
+    /// The rows have the layout of another version.
+    #[error(
+        "unknown schema version, start the version that wrote this data or a newer one; schema={schema} \
+         newest_known={newest}"
+    )]
+    UnknownSchema {
+        /// The schema found.
+        schema: u8,
+        /// The newest one that this version reads.
+        newest: u8,
     },
     /// The `raft` crate rejected a call that must not fail.
     #[error("consensus failed: {0}")]

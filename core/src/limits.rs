@@ -126,8 +126,8 @@ pub const GC_ROWS_PER_STEP: usize = 1_000;
 
 /// Revisions that a recovery skips, because the lost part of the history may have used them.
 pub const RECOVERY_REVISION_BUMP: u64 = 1_000_000_000;
-/// Free disk space in bytes that is reserved for the log and the engine. When less than this is free, the member
-/// rejects requests that would grow the store.
+/// Free disk space in bytes that is reserved for the log and the engine. When less than this is free, the disk
+/// counts as full.
 pub const DISK_RESERVED_BYTES_MAX: u64 = 512 << 20;
 /// On a small disk, the reserved space is at most the size of the disk divided by this number.
 pub const DISK_RESERVED_SHARE: u64 = 8;

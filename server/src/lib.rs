@@ -44,3 +44,4 @@ pub use offline::source::{Source, scratch_file};
 pub use offline::{convert, defragment};
 pub use os::{raise_file_limit, resident_bytes};
 pub use server::{RunError, Server, run};
+pub use upkeep::describe_repair;

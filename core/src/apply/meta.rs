@@ -72,10 +72,7 @@ impl Applied {
         let damaged = || Fatal::Damaged("applied position cannot be decoded".into());
         let schema = value.try_get_u8().map_err(|_| damaged())?;
         if !(1..=SCHEMA).contains(&schema) {
-            return Err(Fatal::Damaged(format!(
-                "unknown schema version, start the version that wrote this data or a newer one; \
-                 schema={schema} newest_known={SCHEMA}"
-            )));
+            return Err(Fatal::UnknownSchema { schema, newest: SCHEMA });
         }
         if value.len() < 48 {
             return Err(damaged());

@@ -54,6 +54,10 @@ impl Node {
         if self.ready.install.is_some() {
             self.ready.committed.clear();
         }
+        if self.corruption.has_placeholder {
+            // The snapshot of the repair will include these entries.
+            self.ready.committed.clear();
+        }
         let mut committed = std::mem::take(&mut self.ready.committed).into_iter();
         let mut last = None;
         let mut emitted = false;

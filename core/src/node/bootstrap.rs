@@ -14,7 +14,7 @@ use crate::env::{Engine, WriteBatch};
 use crate::error::Fatal;
 use crate::raft::ConfState;
 use crate::types::{ClusterId, LogIndex, Term};
-use crate::wal::Recovered;
+use crate::wal::{LogPoint, Recovered};
 
 /// Initial cluster configuration. It is the same on every initial member.
 #[derive(Clone, Debug)]
@@ -30,6 +30,16 @@ const GENESIS: (LogIndex, Term) = (LogIndex(1), Term(1));
 
 /// Writes the first rows. The caller must flush the engine before it starts a [`super::Node`] on it.
 pub fn bootstrap(engine: &dyn Engine, cluster: &Bootstrap) -> Result<(), Fatal> {
+    let (index, term) = if cluster.members.is_empty() { (LogIndex(0), Term(0)) } else { GENESIS };
+    write_empty_state(engine, cluster, LogPoint { index, term })
+}
+
+/// Writes the rows for [`super::Condition::Placeholder`]: the members and no keys, at the start of `log`.
+pub fn bootstrap_placeholder(engine: &dyn Engine, cluster: &Bootstrap, log: &Recovered) -> Result<(), Fatal> {
+    write_empty_state(engine, cluster, log.start)
+}
+
+fn write_empty_state(engine: &dyn Engine, cluster: &Bootstrap, position: LogPoint) -> Result<(), Fatal> {
     let mut batch = WriteBatch::new();
     let mut conf_state = ConfState::default();
     for member in &cluster.members {
@@ -37,16 +47,12 @@ pub fn bootstrap(engine: &dyn Engine, cluster: &Bootstrap) -> Result<(), Fatal> 
         let ids = if member.learner { &mut conf_state.learners } else { &mut conf_state.voters };
         ids.push(member.id);
     }
-    let (index, term) = match cluster.members.is_empty() {
-        true => (LogIndex(0), Term(0)),
-        false => {
-            rows::put_entry_format(&mut batch, ENTRY_FORMAT_MIN);
-            GENESIS
-        }
-    };
+    if !cluster.members.is_empty() {
+        rows::put_entry_format(&mut batch, ENTRY_FORMAT_MIN);
+    }
     let applied = Applied {
-        index,
-        term,
+        index: position.index,
+        term: position.term,
         // An empty store is at revision 1, so the first write gets revision 2.
         revision: 1,
         compact_revision: -1,

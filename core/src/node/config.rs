@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::Condition;
 use crate::command::newest_entry_format;
 use crate::limits;
 use crate::types::{ClusterId, MemberId};
@@ -50,8 +51,10 @@ pub struct NodeConfig {
     pub max_learners: usize,
     /// Whether to replicate the remaining time of long leases (etcd's feature gate LeaseCheckpoint).
     pub lease_checkpoints: bool,
-    /// Whether a corrupt member replaces its state with the leader's without an operator's consent.
+    /// Whether a corrupt member waits for [`super::Input::PermitRepair`], instead of raising an alarm.
     pub auto_repair: bool,
+    /// What is known about the stored state at the start.
+    pub condition: Condition,
     /// Newest entry format that this member reports and proposes. Only tests change it, to act as a later release.
     pub newest_entry_format: u64,
     /// Whether this process has created the cluster. A new cluster has no release to return to, so it agrees on the
@@ -84,6 +87,7 @@ impl NodeConfig {
             max_learners: 1,
             lease_checkpoints: false,
             auto_repair: false,
+            condition: Condition::Usable,
             newest_entry_format: newest_entry_format(),
             has_bootstrapped: false,
         }

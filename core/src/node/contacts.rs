@@ -11,7 +11,7 @@ use crate::types::{Instant64, MemberId};
 
 /// Time without a message after which a connection counts as lost. Members send each other a message at least once a
 /// second.
-const SILENCE: Duration = Duration::from_millis(2500);
+pub const SILENCE: Duration = Duration::from_millis(2500);
 
 #[derive(Clone, Copy)]
 struct Contact {

@@ -48,20 +48,22 @@ impl Node {
             Some(Message::Contacts { .. }) => {}
             Some(Message::EntryFormat { newest }) => self.entry_format_reported(from, newest),
             Some(Message::NoSnapshot { term, copies }) => self.snapshot_refused(from, term, copies),
+            Some(Message::Space { applied, space }) => self.space_reported(from, applied, space),
             None => self.refused = Some((from, Refused::Undecodable)),
         }
     }
 
     fn receive_raft(&mut self, from: MemberId, message: Bytes) {
-        if self.membership.removed {
+        if self.membership.removed || self.corruption.abstains() {
             return;
         }
-        let readiness = Readiness { to_lead: self.is_fit(), to_append: !self.is_behind() };
+        let to_append = !self.is_behind() && !self.service.sits_out;
+        let readiness = Readiness { to_lead: self.is_fit(), to_append };
         match self.raft.peer_message(from, message, readiness) {
             Ok(true) => self.contacts.responded(from, self.now),
             Ok(false) => self.yield_to_candidate(),
             Err(Refused::LogLost) => {
-                self.failed.get_or_insert(Fatal::Raft(format!(
+                self.failed.get_or_insert(Fatal::LogLost(format!(
                     "{}; remove the member from the cluster and add it again with an empty data directory",
                     Refused::LogLost
                 )));

@@ -49,6 +49,7 @@ impl Failover {
 impl Node {
     /// Handles evidence that the process of a peer has ended.
     pub(super) fn peer_down(&mut self, peer: MemberId) {
+        self.forget_space(peer);
         // The others may have elected a successor already, which drops read-index requests until its first commit.
         self.failover.reported = true;
         self.reads.abort_round();

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::{Renewal, Reply, Status};
+use super::{MemberSpace, Renewal, Reply, Status};
 use crate::apply::meta::Applied;
 use crate::auth::{Caller, Identity};
 use crate::command::Command;
@@ -130,13 +130,22 @@ pub enum Input {
     /// This member's stored keys differ from those of a quorum, so its state is corrupt. The code that drives the node
     /// runs this comparison, because it requires reading the whole store.
     StoredKeysDiffer,
-    /// The scrub has begun or ceased to report damage in this member's rows. A damaged member sends no snapshots.
-    Scrubbed {
+    /// This member's data is damaged, and a quorum is intact. It stops serving at once, and raises no alarm.
+    Quarantine,
+    /// Permits a corrupt member to replace its state with the leader's, or withdraws that permission.
+    PermitRepair {
+        /// Whether the repair may run now.
+        is_permitted: bool,
+    },
+    /// This member has begun or ceased to report damage in its rows. A damaged member sends no snapshots.
+    DamageReported {
         /// Whether it reports damage now.
         is_damaged: bool,
     },
     /// Sends and compares the state hashes now, in addition to the comparison of every second.
     CompareStates,
+    /// This member's space, at the start and after each change.
+    Space(MemberSpace),
     /// An operator finalizes an upgrade. If this member leads, and all members report its newest entry format within
     /// [`super::FINALIZE_WITHIN`], the cluster switches to it. The status shows the result.
     Finalize,

@@ -1,5 +1,5 @@
 //! Tracks this member's Raft role and handles leadership transfers. A leader hands over when an operator requests it,
-//! when it shuts down, when its disk is stuck, or when its state is corrupt.
+//! when it shuts down, when its disk is stuck or full, or when its state is corrupt.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -14,8 +14,8 @@ use crate::types::{Instant64, MemberId, Term};
 /// Number of election timeouts without a leader after which a corrupt member may campaign. The healthy members would
 /// have elected a leader by then, if they could.
 const LEADERLESS_FOR: u32 = 4;
-/// Cause of the transfer by a leader that shuts down, or whose scrub has found damage.
-const STOPPING: &str = "leadership transfer before shutdown or repair";
+/// Cause of the transfer by a leader that shuts down.
+const STOPPING: &str = "leadership transfer before shutdown";
 
 /// Leadership transfer with a caller that waits for the result.
 struct Transfer {
@@ -118,7 +118,7 @@ impl Node {
     pub(super) fn transfer_leader(&mut self, slot: Slot, target: MemberId) {
         let refused = if self.raft.role() != Role::Leader {
             Some(Error::NotLeader)
-        } else if !self.raft.is_voter(target) || self.is_known_corrupt(target) {
+        } else if !self.raft.is_voter(target) || self.is_known_unfit(target) {
             Some(Error::BadLeaderTransferee)
         } else {
             None
@@ -147,9 +147,8 @@ impl Node {
     /// Members with a corrupt state are skipped. A member can also decline for reasons that the leader cannot see, such
     /// as a stuck disk, so each retry in this term picks the next member.
     pub(super) fn hand_over(&mut self, cause: &'static str) -> Option<MemberId> {
-        let fit = |node: &Self, id: MemberId| {
-            node.contacts.is_reachable(id, node.now) && !node.is_known_corrupt(id)
-        };
+        let fit =
+            |node: &Self, id: MemberId| node.contacts.is_reachable(id, node.now) && !node.is_known_unfit(id);
         let fresh = |id: MemberId| fit(self, id) && !self.leadership.tried.contains(&id);
         let successor = match self.raft.best_successor(fresh) {
             Some(successor) => successor,
@@ -169,6 +168,12 @@ impl Node {
         let message = Message::Contacts { ages: self.contacts.ages(self.now) };
         self.notices.push((successor, message.encode()));
         self.raft.transfer_leader(successor, cause);
+    }
+
+    fn is_known_unfit(&self, id: MemberId) -> bool {
+        let space = &self.status.current.space;
+        let sits_out = !space.is_exhausted && space.full_members.contains(&id);
+        sits_out || self.is_known_corrupt(id)
     }
 
     fn is_known_corrupt(&self, id: MemberId) -> bool {
@@ -231,17 +236,23 @@ impl Node {
             .is_some_and(|since| self.now.since(since) >= self.config.disk_stall)
     }
 
-    /// Hands over leadership if this member's disk is stuck or its state is corrupt. If there is no new leader within
-    /// an election timeout, steps down, so that the others can elect one. Called once per tick.
+    /// Hands over leadership if this member's disk is stuck or full, or its state is corrupt. Without a new leader
+    /// within an election timeout, steps down, so that the others can elect one. Called once per tick.
     pub(super) fn step_down_if_unfit(&mut self) {
         let unfit = (self.disk_is_stuck() && !mutant!("a_leader_with_a_stuck_disk_keeps_leading"))
+            || self.service.sits_out
             || self.corruption.detected;
         if !unfit || self.raft.role() != Role::Leader || self.raft.is_sole_voter() {
             self.leadership.unfit_since = None;
             return;
         }
-        let cause =
-            if self.corruption.detected { "state is corrupt" } else { "log write is stuck on the disk" };
+        let cause = if self.corruption.detected {
+            "state is corrupt"
+        } else if self.service.sits_out {
+            "disk is full"
+        } else {
+            "log write is stuck on the disk"
+        };
         let since = *self.leadership.unfit_since.get_or_insert(self.now);
         if self.now.since(since) >= self.config.election_timeout() {
             self.raft.become_follower(cause);
@@ -251,17 +262,22 @@ impl Node {
         }
     }
 
-    /// Whether this member is able to lead: its disk responds and its state is not corrupt.
+    /// Whether this member is able to lead: its disk works and its state is not corrupt.
     pub(super) fn is_fit(&self) -> bool {
-        !(self.disk_is_stuck() || self.corruption.detected)
+        !(self.disk_is_stuck() || self.service.sits_out || self.corruption.detected)
     }
 
     /// Whether this member may start an election. A member with a stuck disk or a corrupt state normally must not. As a
     /// last resort, a corrupt member campaigns once the cluster has been leaderless for a long time. Its log is intact
     /// and may hold entries that the others lack. As leader it replicates them and then hands over.
     pub(super) fn may_campaign(&self) -> bool {
+        if self.corruption.has_placeholder {
+            // Its list of voters may be out of date.
+            return false;
+        }
         let long = LEADERLESS_FOR * self.config.election_timeout();
         let is_last_resort = !self.disk_is_stuck()
+            && !self.service.sits_out
             && self.leadership.leaderless_since.is_some_and(|since| self.now.since(since) >= long);
         self.raft.role() == Role::Leader || self.is_fit() || is_last_resort
     }

@@ -19,6 +19,7 @@
 //! 13 disconnected    term u64 le | auth revision uv | user length uv | user
 //!                    | (lease i64 le | renewal u64 le | applied uv)…
 //! 14 withdraw        term u64 le | lease i64 le…
+//! 15 space           applied u64 le | is full u8 | capacity uv
 //! ```
 //!
 //! The entry format report and the contacts message share a kind number. The first field distinguishes them.
@@ -33,6 +34,7 @@ use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
+use super::MemberSpace;
 use super::Renewal;
 use super::Uncounted;
 use crate::auth::{Caller, Identity};
@@ -141,6 +143,13 @@ pub enum Message {
         /// Time for which each member has been connected to the sender.
         ages: Vec<(MemberId, Duration)>,
     },
+    /// The sender's space.
+    Space {
+        /// Last log index that the sender has applied.
+        applied: LogIndex,
+        /// Its latest measurement.
+        space: MemberSpace,
+    },
     /// Reports to the leader which log entries the sender can read.
     EntryFormat {
         /// Newest entry format; never 0.
@@ -240,6 +249,12 @@ impl Message {
                 buf.put_u8(14);
                 buf.put_u64_le(term.0);
                 leases.iter().for_each(|id| buf.put_i64_le(id.get()));
+            }
+            Self::Space { applied, space } => {
+                buf.put_u8(15);
+                buf.put_u64_le(applied.0);
+                buf.put_u8(u8::from(space.is_full));
+                put_uv(&mut buf, space.capacity_bytes);
             }
             Self::Hash { index, hash } => {
                 buf.put_u8(7);
@@ -370,6 +385,11 @@ impl Message {
                 let leases = read_all(&mut bytes, |bytes| LeaseId::from_wire(bytes.try_get_i64_le().ok()?))?;
                 Self::Withdraw { term: Term(first), leases }
             }
+            15 => {
+                let space =
+                    MemberSpace { is_full: get_bool(&mut bytes)?, capacity_bytes: get_uv(&mut bytes)? };
+                Self::Space { applied: LogIndex(first), space }
+            }
             _ => return None,
         })
     }
@@ -428,6 +448,10 @@ mod tests {
         });
         prop_oneof![
             payload().prop_map(Message::Raft),
+            any::<(u64, bool, u64)>().prop_map(|(applied, is_full, capacity_bytes)| Message::Space {
+                applied: LogIndex(applied),
+                space: MemberSpace { is_full, capacity_bytes },
+            }),
             (any::<u64>(), payload()).prop_map(|(term, entry)| Message::Forward { term: Term(term), entry }),
             (any::<u64>(), payload())
                 .prop_map(|(term, entry)| Message::Membership { term: Term(term), entry }),

@@ -36,6 +36,7 @@ mod reads;
 mod repair;
 mod replay;
 mod reply;
+mod service;
 mod snapshots;
 mod status;
 mod upkeep;
@@ -64,15 +65,19 @@ mod transition_tests;
 use std::sync::Arc;
 
 pub use alone::force_new_cluster;
-pub use bootstrap::{Bootstrap, bootstrap, bootstrap_restored, check_log, is_restored_row};
+pub use bootstrap::{
+    Bootstrap, bootstrap, bootstrap_placeholder, bootstrap_restored, check_log, is_restored_row,
+};
 use bytes::Bytes;
 pub use config::NodeConfig;
 pub use entry_format::FINALIZE_WITHIN;
 pub use io::{Input, Output, Slot, SnapshotId, StoreWrite, Uncounted, WalWrite};
 pub use lease_binding::Renewal;
 pub use message::is_heartbeat;
+pub use repair::Condition;
 pub use replay::{Replayed, moved_members, replay};
 pub use reply::Reply;
+pub use service::{ClusterSpace, MemberSpace, OutOfService};
 pub use status::{Status, StatusCounts};
 
 pub use crate::apply::meta::mark_installed;
@@ -83,7 +88,7 @@ use crate::env::Engine;
 use crate::error::{Error, Fatal};
 use crate::mvcc::{self, Reader};
 use crate::raft::{RaftDriver, RaftDriverConfig, Ready, Refused, StartPoint};
-use crate::types::{Instant64, LogIndex, MemberId};
+use crate::types::{Instant64, LogIndex, MemberId, Term};
 use crate::wal::{LogPoint, Recovered};
 use applying::Applying;
 use contacts::Contacts;
@@ -99,6 +104,7 @@ use message::Message;
 use proposals::Proposals;
 use reads::{Reads, Waiter};
 use repair::Corruption;
+use service::Service;
 use snapshots::Snapshots;
 use status::PublishedStatus;
 use upkeep::Upkeep;
@@ -130,6 +136,7 @@ pub struct Node {
 
     integrity: Integrity,
     corruption: Corruption,
+    service: Service,
     snapshots: Snapshots,
     upkeep: Upkeep,
 
@@ -181,7 +188,7 @@ impl Node {
         let raft = RaftDriver::new(raft_config, &start, recovered)?;
         let mut integrity = Integrity::default();
         integrity.applied(applied.index, applied.chain_hash);
-        Ok(Self {
+        let mut node = Self {
             now: Instant64(0),
             next_tick: Instant64(0),
             next_second: Instant64(0),
@@ -198,6 +205,7 @@ impl Node {
             entry_formats: EntryFormats::default(),
             integrity,
             corruption: Corruption::default(),
+            service: Service::default(),
             snapshots: Snapshots::default(),
             upkeep: Upkeep::new(applied.index, applied.revision),
             replies: Vec::new(),
@@ -211,7 +219,9 @@ impl Node {
             config,
             raft,
             machine,
-        })
+        };
+        node.assume_condition();
+        Ok(node)
     }
 
     /// Returns a handle for reads on other threads.
@@ -238,6 +248,13 @@ impl Node {
     /// Returns the last applied log index.
     pub fn applied_index(&self) -> LogIndex {
         self.machine.applied().index
+    }
+
+    /// Returns the current term, and the end of the log if this member leads. Unlike the status, it is up to date
+    /// before the messages of a drain are sent.
+    pub fn term_and_leader_log_end(&self) -> (Term, Option<LogIndex>) {
+        let leads = self.raft.leader() == Some(self.config.member_id);
+        (self.raft.term(), leads.then(|| self.raft.last_index()))
     }
 
     /// Returns all live leases.
@@ -310,6 +327,14 @@ impl Node {
             {
                 self.replies.push((slot, Err(Error::Corrupt)));
             }
+            Input::Propose { slot, .. }
+            | Input::ReadIndex { slot }
+            | Input::LeaseRenew { slot, .. }
+            | Input::LeaseTimeToLive { slot, .. }
+                if self.service.disk_outage.is_some() =>
+            {
+                self.replies.push((slot, Err(Error::OutOfService)));
+            }
             Input::Propose { slot, command } => self.propose(slot, command),
             Input::ReadIndex { slot } => self.reads.push(self.now, Waiter::Read(slot)),
             Input::LeaseRenew { slot, id, caller } => {
@@ -323,8 +348,11 @@ impl Node {
             Input::TransferLeader { slot, target } => self.transfer_leader(slot, target),
             Input::StepDown { slot } => self.step_down(slot),
             Input::StoredKeysDiffer => self.integrity.mark_corrupt(self.other_members()),
-            Input::Scrubbed { is_damaged } => self.snapshots.has_damaged_rows = is_damaged,
+            Input::Quarantine => self.quarantine(),
+            Input::PermitRepair { is_permitted } => self.permit_repair(is_permitted),
+            Input::DamageReported { is_damaged } => self.snapshots.has_damaged_rows = is_damaged,
             Input::CompareStates => self.corruption.comparison_requested = true,
+            Input::Space(space) => self.space_measured(space),
             Input::Finalize => self.finalize(),
             Input::CancelFinalize => self.cancel_finalize(),
             Input::WalDone { number } => {
@@ -380,6 +408,7 @@ impl Node {
         self.campaign_in_turn();
         if std::mem::take(&mut self.corruption.comparison_requested) {
             self.compare_states(out);
+            self.report_space();
         }
         self.expire_leases();
         self.propose_waiting(out);
@@ -441,6 +470,7 @@ impl Node {
         }
         self.next_tick = self.now.after(self.config.tick);
         self.tick_lease_clock();
+        self.review_space();
         self.step_down_if_unfit();
         self.follow_transfer();
         self.give_up_on_requests();
@@ -451,6 +481,7 @@ impl Node {
             self.next_second = self.now.after(std::time::Duration::from_secs(1));
             self.checkpoint_leases();
             self.compare_states(out);
+            self.report_space();
             self.agree_on_entry_format();
         }
     }
@@ -470,6 +501,10 @@ impl Node {
     fn emit_consensus(&mut self, out: &mut Vec<Output>) {
         out.extend(self.notices.drain(..).map(|(to, message)| Output::Send { to, message }));
         for (to, message) in self.ready.messages.drain(..) {
+            // Without responses, the leader sends no snapshots, and neither counts on this member nor hands over to it.
+            if self.service.sits_out && message.is_heartbeat_response() {
+                continue;
+            }
             out.push(Output::Send { to, message: Message::encode_raft(&message) });
         }
         if let Some((number, batch, sync)) = self.ready.wal.take() {

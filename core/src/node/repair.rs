@@ -1,6 +1,8 @@
-//! Handles a corrupt state. The member rejects client requests, hands over leadership and raises an alarm. When an
-//! operator clears the alarm, the member replaces its state with a snapshot from the leader. With automatic repair, it
-//! does not wait for the operator.
+//! Handles a corrupt state. The member rejects client requests and hands over leadership. Once its repair is permitted,
+//! it replaces its state with a snapshot from the leader, which must cover its whole log.
+//!
+//! With automatic repair, the permission is an input. Without it, a member whose hash is outvoted raises an alarm, and
+//! an operator permits the repair by clearing that.
 
 use std::time::Duration;
 
@@ -16,11 +18,27 @@ use crate::types::{Instant64, MemberId};
 /// member 0, as in etcd, because the corrupt member is unknown.
 const UNDECIDED_FOR: Duration = Duration::from_secs(10);
 
+/// What is known about a member's stored state when it starts.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Condition {
+    /// It can be served.
+    Usable,
+    /// It is corrupt, but entries can still be applied to it.
+    Quarantined,
+    /// It cannot be used, and the engine has the rows of [`super::bootstrap_placeholder`] instead. The member applies
+    /// no entries and never campaigns.
+    Placeholder,
+}
+
 /// Corruption of this member's state, and its repair.
 #[derive(Default)]
 pub struct Corruption {
     /// This member's state is corrupt: it rejects all requests except those about members, alarms and leadership.
     pub detected: bool,
+    /// Whether a comparison of hashes has detected it.
+    is_outvoted: bool,
+    /// See [`Condition::Placeholder`].
+    pub has_placeholder: bool,
     /// Whether the next drain compares the state hashes.
     pub comparison_requested: bool,
     /// Whether this member is in the process of replacing its state with the leader's.
@@ -29,7 +47,50 @@ pub struct Corruption {
     undecided_since: Option<Instant64>,
 }
 
+impl Corruption {
+    /// Whether the member stays out of Raft. Until its repair is permitted, its log may be a placeholder too. An intact
+    /// log would grow without a bound, because nothing is applied.
+    pub fn abstains(&self) -> bool {
+        self.has_placeholder && !self.repairing
+    }
+}
+
 impl Node {
+    /// Acts on the configured [`Condition`], so that even the first status shows it.
+    pub(super) fn assume_condition(&mut self) {
+        if self.config.condition != Condition::Usable {
+            self.corruption.has_placeholder = self.config.condition == Condition::Placeholder;
+            self.quarantine();
+            self.publish_status(&mut Vec::new());
+            self.status.changed = true;
+        }
+    }
+
+    /// Stops serving because of damage that no comparison of hashes has found.
+    pub(super) fn quarantine(&mut self) {
+        self.integrity.mark_corrupt(self.other_members());
+        self.stop_serving();
+    }
+
+    fn stop_serving(&mut self) {
+        self.corruption.detected = true;
+        self.stop_leasing();
+        self.status.changed = true;
+    }
+
+    pub(super) fn permit_repair(&mut self, is_permitted: bool) {
+        // A permission that arrives after its repair must not count for the next one.
+        self.corruption.repairing = is_permitted && self.corruption.detected;
+        if !is_permitted {
+            self.raft.end_request();
+        }
+    }
+
+    /// Returns whether this member has stopped serving because its hash differs from that of a quorum.
+    pub fn is_outvoted(&self) -> bool {
+        self.corruption.is_outvoted
+    }
+
     /// Sends this member's state hash to the others, and checks its own state against their hashes. Called at least
     /// once a second.
     pub(super) fn compare_states(&mut self, out: &mut Vec<Output>) {
@@ -39,7 +100,9 @@ impl Node {
         if let Some(report) = self.integrity.report() {
             let encode = |(index, hash)| Message::Hash { index, hash }.encode();
             let state = encode(report.broadcast);
-            let wrong = Message::Corrupt { newest: report.broadcast.0 }.encode();
+            let newest =
+                if self.corruption.has_placeholder { self.raft.last_index() } else { report.broadcast.0 };
+            let wrong = Message::Corrupt { newest }.encode();
             out.extend(others.iter().map(|to| {
                 let knows = report.shown_by.contains(to) && !mutant!("a_corrupt_member_does_not_report");
                 Output::Send { to: *to, message: if knows { wrong.clone() } else { state.clone() } }
@@ -62,11 +125,11 @@ impl Node {
                 self.end_own_alarm();
             }
             StateVerdict::Corrupt if mutant!("a_corrupt_state_is_not_detected") => {}
+            // The verdict is about a state that is being replaced.
+            StateVerdict::Corrupt if self.raft.is_installing() => {}
             StateVerdict::Corrupt => {
-                self.corruption.detected = true;
-                self.stop_leasing();
-                self.corruption.repairing = self.config.auto_repair;
-                self.status.changed = true;
+                self.corruption.is_outvoted = true;
+                self.stop_serving();
                 self.seek_repair();
             }
             StateVerdict::Undecided => {
@@ -97,7 +160,9 @@ impl Node {
 
     fn seek_repair(&mut self) {
         if !self.corruption.repairing {
-            self.raise(self.own_alarm());
+            if self.corruption.is_outvoted && !self.config.auto_repair {
+                self.raise(self.own_alarm());
+            }
         } else if !self.raft.is_installing() {
             // Repeated every second: the request fails without a leader, or while an earlier one is open.
             self.raft.request_snapshot();

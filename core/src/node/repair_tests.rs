@@ -9,6 +9,73 @@ use crate::cluster::{Alarm, AlarmKind};
 use crate::codec;
 use crate::command::{Command, Kind};
 
+/// Lets the members compare their states, and then permits all repairs, as the server does.
+fn permit_repairs(cluster: &mut TestCluster) {
+    cluster.pass(5 * SECOND);
+    for node in cluster.hosts.iter_mut().filter_map(|host| host.node.as_mut()) {
+        node.step(cluster.now, Input::PermitRepair { is_permitted: true });
+    }
+}
+
+/// Restarts a member with its log, but without its database.
+fn start_with_placeholder(cluster: &mut TestCluster, at: usize) {
+    let members = cluster.hosts[at].node().status().members.to_vec();
+    cluster.crash(at);
+
+    let host = &mut cluster.hosts[at];
+    host.engine = Arc::new(crate::env::MemoryEngine::new());
+    let first_rows = Bootstrap { cluster_id: super::test_cluster::CLUSTER, members };
+    bootstrap_placeholder(&*host.engine, &first_rows, &host.log.recovered()).unwrap();
+
+    cluster.tune = |config| config.condition = Condition::Placeholder;
+    cluster.start(at);
+    cluster.tune = tight;
+}
+
+#[test]
+fn a_member_with_a_placeholder_stays_out_of_raft_until_its_repair_is_permitted() {
+    let (mut cluster, leader) = settled();
+    let damaged = (leader + 1) % 3;
+    start_with_placeholder(&mut cluster, damaged);
+    let log_end = cluster.hosts[damaged].log.recovered().last();
+
+    for number in 0..100 {
+        cluster.put(leader, "a", &number.to_string(), 0);
+    }
+    cluster.pass(10 * SECOND);
+    assert_eq!(cluster.hosts[damaged].log.recovered().last(), log_end);
+    assert!(cluster.hosts[damaged].node().status().corrupt);
+    assert!(cluster.hosts[leader].node().status().alarms.is_empty());
+
+    permit_repairs(&mut cluster);
+    cluster.pass(5 * SECOND);
+    assert!(!cluster.hosts[damaged].node().status().corrupt);
+    same_everywhere(&cluster);
+}
+
+#[test]
+fn a_member_with_a_placeholder_elects_no_leader_that_lacks_an_acknowledged_write() {
+    let (mut cluster, leader) = settled();
+    let damaged = (leader + 1) % 3;
+    let lagging = (leader + 2) % 3;
+    cluster.crash(lagging);
+    let slot = cluster.put(leader, "a", "1", 0);
+    ok(cluster.reply(leader, slot));
+
+    cluster.crash(leader);
+    start_with_placeholder(&mut cluster, damaged);
+    cluster.start(lagging);
+    let term = cluster.hosts[lagging].node().status().term;
+    permit_repairs(&mut cluster);
+    cluster.pass(20 * SECOND);
+    assert_eq!(cluster.hosts[lagging].node().status().term, term);
+
+    cluster.start(leader);
+    cluster.pass(10 * SECOND);
+    assert_eq!(cluster.get(damaged, "a").as_deref(), Some("1"));
+    same_everywhere(&cluster);
+}
+
 #[test]
 fn a_corrupt_member_refuses_reads_and_is_repaired_with_consent() {
     let (mut cluster, leader) = settled();
@@ -156,6 +223,7 @@ fn a_corrupt_leader_hands_over_and_is_repaired_with_auto_repair() {
     cluster.pass(SECOND);
     cluster.hosts[leader].node.as_mut().unwrap().corrupt_state();
     cluster.put(leader, "a", "1", 0);
+    permit_repairs(&mut cluster);
     cluster.pass(10 * SECOND);
     assert_eq!(cluster.hosts[leader].installed, 1);
     assert!(cluster.hosts[leader].node().status().alarms.is_empty());
@@ -186,6 +254,7 @@ fn turns_off_its_old_alarm(is_still_wrong: bool) {
     if is_still_wrong {
         cluster.hosts[wrong].node.as_mut().unwrap().corrupt_state();
     }
+    permit_repairs(&mut cluster);
     cluster.pass(10 * SECOND);
     assert_eq!(cluster.hosts[wrong].installed, u64::from(is_still_wrong));
     let slot = cluster.put(leader, "b", "1", 0);
@@ -379,6 +448,7 @@ fn corrupt_members_do_not_pass_leadership_back_and_forth() {
     }
     cluster.put(0, "a", "1", 0);
     let term = cluster.hosts[2].node().status().term;
+    permit_repairs(&mut cluster);
     cluster.pass(20 * SECOND);
     let status = cluster.hosts[2].node().status();
     assert!(status.term.0 < term.0 + 10, "the term rose by {}", status.term.0 - term.0);

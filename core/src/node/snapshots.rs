@@ -37,7 +37,7 @@ struct ReceivedSnapshot {
 /// Engine copies for followers, and the snapshot being received.
 #[derive(Default)]
 pub struct Snapshots {
-    /// Whether the scrub reports damage, which a snapshot would pass on.
+    /// Whether this member reports damage, which a snapshot would pass on.
     pub has_damaged_rows: bool,
     last: u64,
     making: Option<SnapshotId>,
@@ -128,7 +128,7 @@ impl Node {
 
     /// Emits the outputs that make, send and delete snapshots, and processes a snapshot that has arrived.
     pub(super) fn plan_snapshots(&mut self, out: &mut Vec<Output>) {
-        // Send no snapshot while hash mismatches or the scrub cast doubt on this member's state: corruption could
+        // Send no snapshot while hash mismatches or damage cast doubt on this member's state: corruption could
         // spread to a majority.
         let undisputed = self.state_is_undisputed();
         for (to, id, message) in std::mem::take(&mut self.ready.snapshots) {
@@ -235,7 +235,7 @@ impl Node {
             .void
             .get(&arrived.from)
             .is_some_and(|(term, copies)| self.raft.snapshot_is_of(&arrived.message, *term, *copies));
-        if !fits || is_void {
+        if !fits || is_void || self.corruption.abstains() {
             self.raft.end_request();
             out.push(Output::DiscardSnapshot { staged: arrived.staged });
             return;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{Node, NodeConfig, Output};
+use super::{ClusterSpace, Node, NodeConfig, OutOfService, Output};
 use crate::apply::Machine;
 use crate::cluster::{Alarm, Member};
 use crate::raft::RaftDriver;
@@ -28,6 +28,10 @@ pub struct Status {
     /// Whether this member's state is corrupt: it differs from the state of a quorum. The member then rejects client
     /// requests.
     pub corrupt: bool,
+    /// Why this member serves no clients; `None` if it does.
+    pub out_of_service: Option<OutOfService>,
+    /// The space that the members have reported.
+    pub space: ClusterSpace,
     /// Whether a quorum had the same state as this member in the latest comparison.
     pub confirmed: bool,
     /// Last applied log index, and the hash over everything up to it.
@@ -83,6 +87,8 @@ impl PublishedStatus {
             sole_leader: false,
             learner: is_learner(machine, config.member_id),
             corrupt: false,
+            out_of_service: None,
+            space: ClusterSpace::default(),
             confirmed: false,
             state_hash: (applied.index, applied.chain_hash),
             growths: machine.growths(),
@@ -137,6 +143,7 @@ impl Node {
             // An observer may acknowledge a write to its client before this member has applied the write, so a local
             // read here could be stale.
             && !self.machine.members().iter().any(|member| member.observer);
+        let out_of_service = self.out_of_service();
         let status = &mut self.status.current;
         let changed = std::mem::take(&mut self.status.changed)
             || (term, leader, committed, applied, sole_leader)
@@ -148,6 +155,7 @@ impl Node {
             status.applied = applied;
             status.sole_leader = sole_leader;
             status.corrupt = self.corruption.detected;
+            status.out_of_service = out_of_service;
             status.state_hash = (applied, self.machine.applied().chain_hash);
             status.growths = self.machine.growths();
             status.entry_format = self.machine.entry_format();

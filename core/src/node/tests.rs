@@ -327,7 +327,7 @@ fn a_heartbeat_with_a_commit_index_beyond_the_log_is_fatal() {
     node.step(cluster.now, Input::Peer { from, message });
     let mut out = Vec::new();
     node.drain(cluster.now, &mut out);
-    assert!(matches!(out.as_slice(), [Output::Fatal(Fatal::Raft(_))]), "{out:?}");
+    assert!(matches!(out.as_slice(), [Output::Fatal(Fatal::LogLost(_))]), "{out:?}");
 }
 
 fn raft_heartbeat(from: MemberId, to: MemberId, commit: u64) -> Bytes {

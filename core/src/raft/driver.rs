@@ -90,6 +90,11 @@ pub struct Ready {
 pub struct Outgoing(wire::Message);
 
 impl Outgoing {
+    /// Returns whether the message answers a leader's heartbeat.
+    pub fn is_heartbeat_response(&self) -> bool {
+        self.0.msg_type == MessageType::MsgHeartbeatResponse as i32
+    }
+
     /// Returns `prefix` followed by the encoded message.
     pub fn encode_after(&self, prefix: u8) -> Bytes {
         let mut bytes = Vec::with_capacity(1 + self.0.encoded_len());

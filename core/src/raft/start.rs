@@ -28,7 +28,7 @@ impl StartPoint {
     /// the machine stopped after a snapshot's rows were installed, but before the log was reset.
     ///
     /// # Errors
-    /// `Damaged` if the log lacks entries that must have existed according to the engine, or if the engine lacks
+    /// `LogLost` if the log lacks entries that must have existed according to the engine. `Damaged` if the engine lacks
     /// the effects of entries that the log no longer has.
     pub fn replaces(&self, recovered: &Recovered) -> Result<bool, Fatal> {
         let applied = self.applied;
@@ -52,7 +52,7 @@ impl StartPoint {
 /// Builds the in-memory log. If the on-disk log must be reset, also returns the position to reset it to.
 ///
 /// # Errors
-/// `Damaged` if the log lacks entries that must have existed according to the engine, `Entry` if the type of an
+/// `LogLost` if the log lacks entries that must have existed according to the engine, `Entry` if the type of an
 /// entry is unknown.
 pub fn recovered_tail(
     start: &StartPoint,
@@ -100,7 +100,7 @@ fn check(applied: LogPoint, last: LogIndex, log_start: LogIndex) -> Result<(), F
     let applied = applied.index;
     let fresh = applied.0 == 0 && last.0 == 0;
     if !fresh && last < applied {
-        return Err(Fatal::Damaged(format!(
+        return Err(Fatal::LogLost(format!(
             "log ends before the applied index, it was lost or replaced: restore the member from a \
              backup, or remove it from the cluster and add it again; last_log_index={last} applied={applied}"
         )));

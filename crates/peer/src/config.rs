@@ -59,6 +59,8 @@ pub struct PeerConfig {
     pub staging_dir: PathBuf,
     /// Bytes that must stay free on that file system after a snapshot has arrived.
     pub staging_free_bytes_min: u64,
+    /// Whether the receiver unpacks a snapshot beside its files, which takes their size once more.
+    pub unpacks_snapshots: bool,
     /// Largest snapshot that is accepted, in bytes.
     pub snapshot_bytes_max: u64,
     /// Largest number of files in a snapshot that is accepted.
@@ -89,6 +91,7 @@ impl PeerConfig {
             warning_interval: Duration::from_secs(30),
             staging_dir,
             staging_free_bytes_min: 64 << 20,
+            unpacks_snapshots: false,
             snapshot_bytes_max: 1 << 40,
             snapshot_files_max: 65_536,
             snapshot_attempts_max: 5,

@@ -13,7 +13,7 @@ use crate::event::{Event, Flow, PeerMember, SnapshotToSend};
 use crate::handshake::ClusterInfo;
 use crate::listener::PeerListener;
 use crate::shared::{Peer, Shared};
-use crate::snapshot::{SnapshotError, SnapshotProgress, clear_stale, discard};
+use crate::snapshot::{SnapshotError, SnapshotProgress, SpaceShortage, clear_stale, discard};
 use crate::warnings::Subject;
 use crate::{listener, outbound, snapshot};
 
@@ -132,6 +132,11 @@ impl PeerHandle {
     /// Returns the progress of the snapshots that this member is sending or receiving.
     pub fn snapshot_progress(&self) -> Vec<SnapshotProgress> {
         self.shared.transfers.running()
+    }
+
+    /// Returns the snapshots, from or to this member, that are being refused for lack of disk space.
+    pub fn space_shortages(&self) -> Vec<SpaceShortage> {
+        self.shared.transfers.shortages()
     }
 
     /// Returns when the current connection to a peer was established; `None` without a connection.

@@ -1,6 +1,6 @@
 //! Free space of a file system, and the part of it that is reserved for the log and the engine.
 //!
-//! When disk space runs low, a member rejects requests that consume space, so that its log and engine can keep working.
+//! When disk space runs low, a member takes no more writes that consume space, so that its log and engine can keep working.
 //! Other programs may still fill the disk, so the member also sets space aside in a [`BallastFile`].
 //! When the disk is full, the member shrinks the file to a quarter of its size. At startup the member deletes the file,
 //! freeing that last quarter so that it can start even on a full disk.
@@ -43,6 +43,14 @@ impl DiskSpace {
         Ok(Self::new(&rustix::fs::fstatvfs(file)?))
     }
 
+    /// Returns whether the file system at `path` is full, read-only or failing. A missing path or permission is none of
+    /// these.
+    pub fn is_unwritable(path: &Path) -> bool {
+        let access = rustix::fs::access(path, rustix::fs::Access::WRITE_OK);
+        // `PERM` means an immutable directory.
+        matches!(access, Err(Errno::ROFS | Errno::IO | Errno::PERM)) || Self::of(path).is_ok_and(Self::is_low)
+    }
+
     fn new(disk: &StatVfs) -> Self {
         if disk.f_blocks == 0 {
             // Some in-memory file systems report no size. The only sign that they are full is a failed write.
@@ -55,7 +63,7 @@ impl DiskSpace {
     }
 
     /// Returns how many free bytes the log and the engine need to keep processing deletions and compactions. Below
-    /// this, the member rejects requests that consume space.
+    /// this, the disk counts as full.
     pub fn reserved_bytes(self) -> u64 {
         limits::DISK_RESERVED_BYTES_MAX.min(self.size_bytes / limits::DISK_RESERVED_SHARE)
     }
@@ -75,8 +83,8 @@ impl DiskSpace {
         self.free_bytes < self.reserved_bytes()
     }
 
-    /// Returns how many bytes must remain free after writing a copy of the store, so that the copy alone never triggers
-    /// the `NOSPACE` alarm.
+    /// Returns how many bytes must remain free after writing a copy of the store, so that the copy alone never makes
+    /// the disk count as full.
     pub fn left_by_copies_bytes(self) -> u64 {
         // The reserve, and a quarter of it as a margin.
         self.reserved_bytes() / 4 * 5

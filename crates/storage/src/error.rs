@@ -8,7 +8,7 @@ use folkmoot_core::error::Fatal;
 use folkmoot_core::types::ClusterId;
 use folkmoot_core::wal::{ChainError, WalError};
 
-use crate::engine::EngineKind;
+use crate::engine::{EngineKind, is_damage};
 
 /// The ways out if a member's data is lost.
 const REPLACE: &str = "remove this member and add it again with an empty data directory, or restore a backup";
@@ -357,7 +357,52 @@ pub enum StorageError {
     Rewrite(String),
 }
 
+/// The part of a store that a repair must replace.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum DamagedPart {
+    /// The database.
+    Database,
+    /// The write-ahead log. The database is replaced with it, because the new log does not continue it.
+    Log,
+}
+
+impl DamagedPart {
+    /// Returns the part that a failure shows to be damaged; `None` if it has another cause, such as a full disk.
+    pub fn of(fatal: &Fatal) -> Option<Self> {
+        match fatal {
+            Fatal::Engine(error) => is_damage(&error.0).then_some(Self::Database),
+            Fatal::Damaged(_) => Some(Self::Database),
+            Fatal::LogLost(_) => Some(Self::Log),
+            Fatal::Entry(_)
+            | Fatal::UnknownSchema { .. }
+            | Fatal::OlderFormat { .. }
+            | Fatal::NewerFormat { .. }
+            | Fatal::Raft(_) => None,
+        }
+    }
+}
+
 impl StorageError {
+    /// As [`DamagedPart::of`], for an error from the member's own files. Files of another member or release are not
+    /// damaged.
+    pub fn damaged_part(&self) -> Option<DamagedPart> {
+        match self {
+            Self::Log {
+                source:
+                    WalError::UnsupportedVersion { .. } | WalError::Record { .. } | WalError::WrongIdentity { .. },
+                ..
+            } => None,
+            Self::Log { .. } | Self::LogIncomplete { .. } => Some(DamagedPart::Log),
+            // If the missing file is one of the log, `open_placeholder` finds that out.
+            Self::Missing { .. } | Self::EngineDamaged { .. } => Some(DamagedPart::Database),
+            Self::Engine { reason, .. } | Self::SnapshotDamaged { reason, .. } => {
+                is_damage(reason).then_some(DamagedPart::Database)
+            }
+            Self::Inconsistent { source, .. } => DamagedPart::of(source),
+            _ => None,
+        }
+    }
+
     /// Wraps the I/O error from a failed file operation.
     pub fn io(action: &'static str, path: &Path, source: io::Error) -> Self {
         let path = path.to_owned();

@@ -29,10 +29,10 @@ mod full_disk_tests;
 mod os;
 mod text;
 
-pub use data_dir::{CreateOptions, DataDir, DirIdentity, Marker, Origin};
+pub use data_dir::{CreateOptions, DataDir, DirIdentity, Marker, Origin, RecordFile};
 pub use disk_space::{BallastFile, DiskSpace};
 pub use engine::{Database, EngineKind, EngineOptions, EngineSlot};
-pub use error::StorageError;
+pub use error::{DamagedPart, StorageError};
 pub use store::{CheckedStore, Store, StoreOptions};
 pub use thread::{boost_current_thread, lower_thread_priority};
 pub use wal::{Wal, WalOptions};

@@ -3,7 +3,7 @@
 //! Missing is not new. A store is either created whole, or read and checked before its first byte changes. Every start
 //! and every offline command goes through this module; see `docs/decisions/0025-missing-is-not-new.md`.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use folkmoot_core::apply::meta::Applied;
@@ -11,12 +11,12 @@ use folkmoot_core::cluster::rows::check_entry_format;
 use folkmoot_core::env::{Family, WriteBatch};
 use folkmoot_core::error::Fatal;
 use folkmoot_core::node::{Replayed, check_log, replay};
-use folkmoot_core::types::LogIndex;
-use folkmoot_core::wal::{LogPoint, Recovered};
+use folkmoot_core::types::{LogIndex, MemberId};
+use folkmoot_core::wal::{BatchBuilder, HardState, LogPoint, Recovered};
 
 use crate::data_dir::{CreateOptions, DataDir};
 use crate::engine::{self, Database, EngineKind, EngineOptions, write_error};
-use crate::error::StorageError;
+use crate::error::{DamagedPart, StorageError};
 use crate::files;
 use crate::wal::{ReadLog, RealDisk, Wal, WalOptions};
 
@@ -103,23 +103,7 @@ impl CheckedStore {
         let is_alone = applied.conf_state.voters.len() + applied.conf_state.learners.len() <= 1;
         let kept = if is_alone { 0 } else { options.kept_entries };
         let discard_through = LogIndex(applied.index.0.saturating_sub(kept));
-        let segment_bytes = crate::DiskSpace::step_bytes(&dir.wal_dir());
-        let log_options = WalOptions {
-            segment_bytes,
-            discard_through,
-            direct_io: options.direct_io,
-            ..WalOptions::default()
-        };
-
-        if !dir.wal_dir().is_dir() {
-            return Err(dir.missing_log());
-        }
-        let log = ReadLog::in_dir(&dir.wal_dir(), dir.identity().into(), log_options)?;
-        if log.recovered.tail.is_none() {
-            return Err(dir.missing_log());
-        }
-
-        log.check_mark(&dir.log_mark())?;
+        let log = read_log(&dir, options, discard_through)?;
         check_log(&*engine, &applied, &log.recovered).map_err(|source| inconsistent(&dir, source))?;
         Ok(Self { engine, applied, log, options, dir })
     }
@@ -177,6 +161,82 @@ impl CheckedStore {
     }
 }
 
+/// Reads the log, and checks that it is complete.
+fn read_log(
+    dir: &DataDir,
+    options: StoreOptions,
+    discard_through: LogIndex,
+) -> Result<ReadLog, StorageError> {
+    if !dir.wal_dir().is_dir() {
+        return Err(dir.missing_log());
+    }
+
+    let log_options = WalOptions { discard_through, direct_io: options.direct_io, ..log_options(dir) };
+    let log = ReadLog::in_dir(&dir.wal_dir(), dir.identity().into(), log_options)?;
+    if log.recovered.tail.is_none() {
+        return Err(dir.missing_log());
+    }
+    log.check_mark(&dir.log_mark())?;
+    Ok(log)
+}
+
+fn log_options(dir: &DataDir) -> WalOptions {
+    WalOptions { segment_bytes: crate::DiskSpace::step_bytes(&dir.wal_dir()), ..WalOptions::default() }
+}
+
+/// Opens a store with an empty, temporary database, and leaves the damaged files as they are. If the log is damaged, it
+/// is replaced in the same way, and the returned part says so.
+///
+/// # Errors
+/// The log's directory is missing, which a repair cannot create, or the disk cannot be written.
+pub fn open_placeholder(
+    mut dir: DataDir,
+    options: StoreOptions,
+    damaged: DamagedPart,
+) -> Result<(Store, DamagedPart), StorageError> {
+    let intact_log = match read_log(&dir, options, LogIndex(0)) {
+        Ok(log) => Some(log).filter(|_| damaged == DamagedPart::Database),
+        Err(error) if error.damaged_part().is_some() && dir.wal_dir().is_dir() => None,
+        Err(error) => return Err(error),
+    };
+    dir.clean_up()?;
+
+    // The snapshot of the repair gets the same engine.
+    let kind = EngineKind::of_dir(&dir.db_dir()).or(options.kind);
+    let engine = engine::open(&dir.temp_path("database"), kind, options.engine)?;
+
+    if let Some(log) = intact_log {
+        let (mut wal, recovered) = Wal::resume(log)?;
+        wal.keep_mark_in(&dir.log_mark())?;
+        return Ok((Store { engine, wal, recovered, dir }, DamagedPart::Database));
+    }
+    let path = dir.temp_path("log");
+    files::create_dir(&path)?;
+    let (wal, recovered) = Wal::open_on(RealDisk::new(&path), dir.identity().into(), log_options(&dir))?;
+    Ok((Store { engine, wal, recovered, dir }, DamagedPart::Log))
+}
+
+/// Replaces a damaged log by one that begins after the committed entry `start`, with a vote for the `leader` of its term.
+/// Returns the folder with the old files, which is named after `found_ms`.
+///
+/// This is not atomic. The caller must have durably recorded that the log is damaged, and must not have it open.
+pub fn replace_log(
+    dir: &DataDir,
+    start: LogPoint,
+    leader: MemberId,
+    found_ms: i64,
+) -> Result<PathBuf, StorageError> {
+    let old_files = dir.set_aside_log(found_ms)?;
+
+    let mut batch = BatchBuilder::new();
+    batch.push_reset(start);
+    batch.push_hard_state(HardState { term: start.term, vote: leader.0, commit: start.index });
+    let (mut wal, _) = Wal::open_on(RealDisk::new(&dir.wal_dir()), dir.identity().into(), log_options(dir))?;
+    wal.append([&batch.finish()], true)?;
+    wal.keep_mark_in(&dir.log_mark())?;
+    Ok(old_files)
+}
+
 /// Reads the database of a member whose log may be incomplete, and the log if it continues the database. The result can
 /// lack acknowledged writes, so it is only for a backup. Changes nothing.
 ///
@@ -202,7 +262,14 @@ pub fn salvage(dir: &DataDir) -> Result<(Arc<dyn Database>, Replayed), StorageEr
 fn read_database(dir: &DataDir, options: StoreOptions) -> Result<(Arc<dyn Database>, Applied), StorageError> {
     let path = dir.db_dir();
     let invalid = |source| inconsistent(dir, source);
-    let engine = engine::open_read_only(&path, options.kind, options.engine)?;
+    let engine =
+        engine::open_read_only(&path, options.kind, options.engine).map_err(|error| match error {
+            // The engines have many ways to reject a file's content, such as a missing family after a truncated MANIFEST.
+            StorageError::Engine { path, reason } if !engine::is_system_error(&reason) => {
+                StorageError::EngineDamaged { path, reason }
+            }
+            other => other,
+        })?;
     let applied = Applied::load(&*engine).map_err(invalid)?;
     let applied = applied.ok_or_else(|| StorageError::Missing { part: "database", path: path.clone() })?;
 

@@ -1262,10 +1262,10 @@ pub struct Vitals {
     /// Whether its data directory was deleted, moved or cannot be read.
     #[prost(bool, tag = "4")]
     pub data_missing: bool,
-    /// Free space on the disk of the data directory.
+    /// Free space on the disk of the data directory, or on that of --wal-dir if it is fuller.
     #[prost(uint64, tag = "5")]
     pub disk_free_bytes: u64,
-    /// Free space below which it raises the alarm NOSPACE.
+    /// Free space below which that disk counts as full.
     #[prost(uint64, tag = "6")]
     pub disk_reserved_bytes: u64,
     /// Whether it rejects new keys and leases for lack of memory.
@@ -1290,12 +1290,116 @@ pub struct Vitals {
     /// The issuers of --issuers-file.
     #[prost(message, repeated, tag = "14")]
     pub issuers: ::prost::alloc::vec::Vec<IssuerStatus>,
+    /// Why it sends its clients to other members; empty if it serves them.
+    #[prost(string, tag = "15")]
+    pub out_of_service: ::prost::alloc::string::String,
+    /// Since when it has done so, in milliseconds since 1970.
+    #[prost(int64, tag = "16")]
+    pub out_of_service_since_ms: i64,
+    /// Ids of the members that report a full disk, including its own.
+    #[prost(uint64, repeated, tag = "17")]
+    pub full_members: ::prost::alloc::vec::Vec<u64>,
+    /// Whether it rejects puts, or only large ones, because no majority has room for them.
+    #[prost(bool, tag = "18")]
+    pub space_exhausted: bool,
     /// The snapshots that it is sending or receiving.
     #[prost(message, repeated, tag = "20")]
     pub snapshots: ::prost::alloc::vec::Vec<SnapshotTransfer>,
     /// Its values of the settings that all members must share.
     #[prost(message, repeated, tag = "21")]
     pub settings: ::prost::alloc::vec::Vec<SharedSetting>,
+    /// The snapshots, from it or to it, that are being refused for lack of disk space.
+    #[prost(message, repeated, tag = "22")]
+    pub refused_snapshots: ::prost::alloc::vec::Vec<RefusedSnapshot>,
+    /// Additional disk space that it would need to keep a snapshot beside its database; 0 if it has enough.
+    #[prost(uint64, tag = "23")]
+    pub snapshot_shortfall_bytes: u64,
+    /// The quota in effect, if small volumes have lowered it.
+    #[prost(uint64, optional, tag = "24")]
+    pub lowered_quota_bytes: ::core::option::Option<u64>,
+    /// Absent unless it has found damage in its data.
+    #[prost(message, optional, tag = "30")]
+    pub damage: ::core::option::Option<DamageStatus>,
+    /// Number of times that it has replaced damaged data.
+    #[prost(uint64, tag = "31")]
+    pub repairs: u64,
+    /// End of the last repair, in milliseconds since 1970; 0 for none.
+    #[prost(int64, tag = "32")]
+    pub repaired_time_ms: i64,
+}
+/// Damage that a member has found in its own data. Only in Folkmoot.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DamageStatus {
+    /// Describes the damage, without keys or values.
+    #[prost(string, tag = "1")]
+    pub description: ::prost::alloc::string::String,
+    /// Time at which it was first found, in milliseconds since 1970.
+    #[prost(int64, tag = "2")]
+    pub since_ms: i64,
+    #[prost(enumeration = "damage_status::Repair", tag = "3")]
+    pub repair: i32,
+}
+/// Nested message and enum types in `DamageStatus`.
+pub mod damage_status {
+    /// The state of the repair.
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Repair {
+        /// It waits until a majority of the voters is reachable and intact.
+        NoMajority = 0,
+        /// The member has --auto-repair=false.
+        Disabled = 1,
+        /// The damage came within a day of the last repair, so it waits for an operator.
+        Repeated = 2,
+        /// It waits until all members run the same release.
+        MixedVersions = 3,
+        /// It waits for the repair of another member.
+        Queued = 4,
+        /// The log is damaged, so it waits until all other voters follow one leader.
+        NeedsAllVoters = 5,
+        /// The member copies the leader's data.
+        Running = 6,
+    }
+    impl Repair {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::NoMajority => "NO_MAJORITY",
+                Self::Disabled => "DISABLED",
+                Self::Repeated => "REPEATED",
+                Self::MixedVersions => "MIXED_VERSIONS",
+                Self::Queued => "QUEUED",
+                Self::NeedsAllVoters => "NEEDS_ALL_VOTERS",
+                Self::Running => "RUNNING",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "NO_MAJORITY" => Some(Self::NoMajority),
+                "DISABLED" => Some(Self::Disabled),
+                "REPEATED" => Some(Self::Repeated),
+                "MIXED_VERSIONS" => Some(Self::MixedVersions),
+                "QUEUED" => Some(Self::Queued),
+                "NEEDS_ALL_VOTERS" => Some(Self::NeedsAllVoters),
+                "RUNNING" => Some(Self::Running),
+                _ => None,
+            }
+        }
+    }
 }
 /// Progress of a snapshot on its way between two members. Only in Folkmoot.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1314,6 +1418,22 @@ pub struct SnapshotTransfer {
     /// When the transfer started or last resumed, in milliseconds since 1970.
     #[prost(int64, tag = "5")]
     pub started_time_ms: i64,
+}
+/// A snapshot for which its receiver has no disk space. Only in Folkmoot.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RefusedSnapshot {
+    /// Id of the receiving member.
+    #[prost(uint64, tag = "1")]
+    pub receiver: u64,
+    /// Free space that the receiver needs.
+    #[prost(uint64, tag = "2")]
+    pub needed_bytes: u64,
+    /// Free space that it had at the last attempt.
+    #[prost(uint64, tag = "3")]
+    pub free_bytes: u64,
+    /// Time of the first refusal, in milliseconds since 1970.
+    #[prost(int64, tag = "4")]
+    pub since_ms: i64,
 }
 /// A setting that all members must share. Only in Folkmoot.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1341,7 +1461,7 @@ pub struct IssuerStatus {
     pub error: ::prost::alloc::string::String,
 }
 /// Result of the scrub, which checks the stored rows of a member. Only in Folkmoot.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ScrubStatus {
     /// End of the last pass without damage, in milliseconds since 1970; 0 for none.
     #[prost(int64, tag = "1")]
@@ -1349,12 +1469,6 @@ pub struct ScrubStatus {
     /// Whether the next pass should have ended long ago.
     #[prost(bool, tag = "2")]
     pub overdue: bool,
-    /// Describes the damage, without keys or values; empty for none.
-    #[prost(string, tag = "3")]
-    pub damage: ::prost::alloc::string::String,
-    /// Time at which the damage was first found; 0 for none.
-    #[prost(int64, tag = "4")]
-    pub damage_time_ms: i64,
     /// Slices of leases or users that changed too often for the last pass to compare them.
     #[prost(uint64, tag = "5")]
     pub skipped_slices: u64,

@@ -1,7 +1,10 @@
 //! Checks that the services share, and the identity of the caller.
 
+use std::time::Duration;
+
 use folkmoot_core::auth::Caller;
 use folkmoot_core::error::Error;
+use folkmoot_core::node::OutOfService;
 use http::{HeaderMap, HeaderName};
 use tonic::Request;
 
@@ -11,6 +14,8 @@ use crate::wire::{CallError, Method, ServiceName, status};
 
 const CLIENT_API_VERSION: HeaderName = HeaderName::from_static("client-api-version");
 const HAS_LEADER: HeaderName = HeaderName::from_static("hasleader");
+/// With the code `Unavailable`, this text makes etcd's Go client repeat even a write at its next endpoint.
+const RETRY_ELSEWHERE: &str = "there is no connection available";
 
 /// Checks a call by its method and metadata, in the same order as etcd.
 ///
@@ -25,8 +30,11 @@ pub fn check_call(
     if node.status().cluster_version().is_empty() {
         return Err(status(Error::NotCapable));
     }
-    if node.status().corrupt() && !service.is_served_when_corrupt() {
-        return Err(status(Error::Corrupt));
+    // A placeholder has neither data nor the users to check a permission.
+    let may_have_placeholder = node.damage().started_on_placeholder && !node.status().accepts_clients();
+    let only_reports = method == Some(Method::Status) || service == ServiceName::Health;
+    if !service.is_for_operators() || (may_have_placeholder && !only_reports) {
+        check_in_service(node, metadata)?;
     }
     if node.status().learner() && !method.is_some_and(Method::is_served_by_learners) {
         return Err(status(Error::NotSupportedForLearner));
@@ -40,10 +48,37 @@ pub fn check_call(
         node.metrics().client_request(method, version);
     }
 
-    if requires_leader(metadata) && node.status().leader().is_none() {
+    let lacks_leader = requires_leader(metadata) && node.status().leader().is_none();
+    if lacks_leader && !may_outlast_election(node, method, metadata) {
         return Err(status(Error::NoLeader));
     }
     Ok(())
+}
+
+/// Returns whether a call is accepted while a new leader is being elected.
+///
+/// A leader that goes out of service sends its watchers here at that very moment, and etcd's Go client gives up a watch
+/// for good after `NoLeader`. If the election fails, the stream still ends with that error.
+fn may_outlast_election(node: &NodeHandle, method: Option<Method>, metadata: &HeaderMap) -> bool {
+    let is_etcd_watch = method == Some(Method::Watch) && metadata.contains_key(CLIENT_API_VERSION);
+    let election_timeout = Duration::from_millis(node.settings().config.election_ms);
+    is_etcd_watch && node.status().leader_since().elapsed() < election_timeout
+}
+
+/// Sends the client to another member if this one is out of service.
+fn check_in_service(node: &NodeHandle, metadata: &HeaderMap) -> Result<(), tonic::Status> {
+    let reason = match node.status().out_of_service() {
+        Some(outage) => outage.to_string(),
+        None if node.damage().refuses_clients() => OutOfService::Damaged.to_string(),
+        None if node.status().accepts_clients() => return Ok(()),
+        None => "it is starting".into(),
+    };
+
+    let is_etcd_client = metadata.contains_key(CLIENT_API_VERSION);
+    if is_etcd_client {
+        return Err(tonic::Status::unavailable(RETRY_ELSEWHERE));
+    }
+    Err(tonic::Status::unavailable(format!("{}, use another one: {reason}", Error::OutOfService)))
 }
 
 /// Returns whether the client requires a leader.
@@ -54,17 +89,21 @@ pub fn requires_leader(metadata: &HeaderMap) -> bool {
 /// Bytes charged against the quota for each lease, as in etcd.
 pub const LEASE_COST_BYTES: u64 = 64;
 
-/// If the quota or disk is exhausted, rejects a request that needs space and raises the `NOSPACE` alarm.
+/// Rejects a request that needs space if no majority has any, or at the quota, which also raises the `NOSPACE` alarm.
 /// History that the member is about to reclaim does not exhaust the quota.
 ///
 /// # Errors
 /// `NoSpace`. As in etcd, this is checked before anything else about the request.
 pub async fn check_quota(node: &NodeHandle, caller: &Caller, cost: u64) -> Result<(), CallError> {
+    if cost > 0 && node.status().is_space_exhausted() {
+        return Err(Error::NoSpace.into());
+    }
+
     let size = node.status().engine_total_bytes().saturating_add(cost);
     let is_over_quota = node.settings().quota_bytes.is_some_and(|quota| size >= quota);
     // `space` is `None` without `--compact-near-quota`.
     let cannot_reclaim = || node.space().is_none_or(Space::is_full);
-    let is_full = node.status().disk_low() || (is_over_quota && cannot_reclaim());
+    let is_full = is_over_quota && cannot_reclaim();
     if cost == 0 || !is_full {
         return Ok(());
     }

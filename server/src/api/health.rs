@@ -1,4 +1,4 @@
-//! The gRPC health service. It supports only the empty service name, which it reports as `SERVING` from startup.
+//! The gRPC health service. It supports only the empty service name. A check fails while the member is out of service.
 
 use folkmoot_core::error::Error;
 use folkmoot_proto::health::health_check_response::ServingStatus;
@@ -28,7 +28,11 @@ impl health_server::Health for Health {
         if !request.into_inner().service.is_empty() {
             return Err(Status::not_found("unknown service"));
         }
-        Ok(Response::new(HealthCheckResponse { status: ServingStatus::Serving as i32 }))
+        let serving = match self.node.status().out_of_service() {
+            Some(_) => ServingStatus::NotServing,
+            None => ServingStatus::Serving,
+        };
+        Ok(Response::new(HealthCheckResponse { status: serving as i32 }))
     }
 
     type WatchStream = ResponseStream<HealthCheckResponse>;

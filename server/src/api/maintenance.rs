@@ -44,9 +44,9 @@ impl Maintenance {
 
     /// Refuses to copy or rewrite a damaged database. The result would pass for an intact one.
     fn check_intact(&self) -> Result<(), Status> {
-        if self.node.counters().reports_damage() {
+        if self.node.damage().current().is_some() {
             return Err(Status::data_loss(
-                "the scrub reports damage on this member: run 'folkmoot inspect' for the next step",
+                "this member has damaged data: run 'folkmoot inspect' for the next step",
             ));
         }
         Ok(())

@@ -72,7 +72,11 @@ pub async fn stream(
         // The permit travels with the writer, so a cancelled call holds it until the writer has stopped.
         Ok::<_, SnapshotError>((file.metadata()?.len(), sha256, file, permit))
     });
-    let (total_bytes, sha256, file, permit) = writing.await.map_err(SnapshotError::into_status)?;
+    let written = writing.await;
+    if let Err(SnapshotError::Storage(error)) = &written {
+        node.damage().check(error);
+    }
+    let (total_bytes, sha256, file, permit) = written.map_err(SnapshotError::into_status)?;
     drop(cancel_on_drop);
     node.counters().engine.snapshots.observe(start.elapsed());
     tracing::info!("total-bytes" = total_bytes, "sending database snapshot to client");

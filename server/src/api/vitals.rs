@@ -2,14 +2,16 @@
 //! metrics, so that both judge the same facts.
 
 use folkmoot_core::command::newest_entry_format;
-use folkmoot_peer::SnapshotProgress;
-use folkmoot_proto::etcdserverpb::{CertificateExpiry, LimitUsage, SnapshotTransfer, TlsStatus, Vitals};
+use folkmoot_peer::{SnapshotProgress, SpaceShortage};
+use folkmoot_proto::etcdserverpb::{
+    CertificateExpiry, LimitUsage, RefusedSnapshot, SnapshotTransfer, TlsStatus, Vitals,
+};
 use folkmoot_storage::DiskSpace;
 use folkmoot_tls::{Expiry, TlsState};
 
 use super::shared_settings::shared_settings;
 use crate::member::NodeHandle;
-use crate::upkeep::state_memory_percent;
+use crate::upkeep::{fullest_disk, state_memory_percent};
 
 /// Begins each error of a status that names a setting with which the member could not start again.
 pub const UNUSABLE_SETTING: &str = "next start would fail: ";
@@ -20,7 +22,8 @@ pub fn vitals(node: &NodeHandle) -> Vitals {
     let others = members.iter().map(|member| member.id).filter(|id| *id != node.member_id());
     let disconnected = others.filter(|id| !node.peers().is_reachable(*id));
 
-    let disk = DiskSpace::of(node.data_dir().path()).ok();
+    let disk = fullest_disk(node);
+    let outage = node.status().out_of_service();
     let tls = node.counters().tls.iter().map(|(purpose, acceptor, connector)| {
         let state = acceptor.state().worst(connector.state());
         tls_status(purpose, state)
@@ -33,15 +36,25 @@ pub fn vitals(node: &NodeHandle) -> Vitals {
         data_missing: disk.is_none() || !node.data_dir().is_in_place(),
         disk_free_bytes: disk.map_or(0, |disk| disk.free_bytes),
         disk_reserved_bytes: disk.map_or(0, |disk| disk.reserved_bytes()),
+        out_of_service: outage.map(|outage| outage.cause.to_string()).unwrap_or_default(),
+        out_of_service_since_ms: outage.map_or(0, |outage| outage.since_ms),
+        full_members: node.status().space().full_members.iter().map(|id| id.0).collect(),
+        space_exhausted: node.status().is_space_exhausted() || fills_volumes(node),
         memory_full: node.status().memory_low(),
         limits: limits(node),
         tls: tls.collect(),
         backup_setup: crate::backup::setup(node),
         format: node.status().entry_format(),
         newest_format: newest_entry_format(),
-        scrub: node.counters().scrub.lock().clone(),
+        damage: node.damage().status(),
+        repairs: node.damage().repairs().count,
+        repaired_time_ms: node.damage().repairs().time_ms,
+        scrub: *node.counters().scrub.lock(),
         issuers: node.authenticator().issuers().iter().map(|issuer| issuer.status()).collect(),
         snapshots: node.peers().snapshot_progress().into_iter().map(snapshot_transfer).collect(),
+        refused_snapshots: node.peers().space_shortages().into_iter().map(refused_snapshot).collect(),
+        snapshot_shortfall_bytes: snapshot_shortfall_bytes(node),
+        lowered_quota_bytes: lowered_quota_bytes(node),
         settings: shared_settings(node),
     }
 }
@@ -54,6 +67,39 @@ fn snapshot_transfer(progress: SnapshotProgress) -> SnapshotTransfer {
         total_bytes: progress.total_bytes,
         started_time_ms: jiff::Timestamp::try_from(progress.started_at).unwrap_or_default().as_millisecond(),
     }
+}
+
+fn refused_snapshot(shortage: SpaceShortage) -> RefusedSnapshot {
+    RefusedSnapshot {
+        receiver: shortage.to.0,
+        needed_bytes: shortage.needed_bytes,
+        free_bytes: shortage.free_bytes,
+        since_ms: jiff::Timestamp::try_from(shortage.since).unwrap_or_default().as_millisecond(),
+    }
+}
+
+/// Returns the space that the disk lacks to hold a snapshot beside the database without being full.
+fn snapshot_shortfall_bytes(node: &NodeHandle) -> u64 {
+    let copies = if node.engine().current().kind().unpacks_snapshots() { 2 } else { 1 };
+    let snapshot_bytes = copies * node.database_bytes();
+
+    // A copy in progress is using that very space.
+    let is_copying =
+        node.counters().engine.defragmenting.get() > 0 || !node.peers().snapshot_progress().is_empty();
+    match DiskSpace::of(node.data_dir().path()) {
+        Ok(disk) if !is_copying => (snapshot_bytes + disk.reserved_bytes()).saturating_sub(disk.free_bytes),
+        _ => 0,
+    }
+}
+
+fn lowered_quota_bytes(node: &NodeHandle) -> Option<u64> {
+    let quota_bytes = node.space()?.quota_bytes();
+    (quota_bytes < node.settings().quota_bytes.unwrap_or(u64::MAX)).then_some(quota_bytes)
+}
+
+/// Returns whether live data fills a quota that was lowered to fit the volumes. Large puts then fail without an alarm.
+fn fills_volumes(node: &NodeHandle) -> bool {
+    node.space().is_some_and(|space| space.is_full()) && lowered_quota_bytes(node).is_some()
 }
 
 fn tls_status(purpose: &str, state: TlsState) -> TlsStatus {

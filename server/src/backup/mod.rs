@@ -40,13 +40,24 @@ pub(crate) use standby::setup;
 
 /// Reason why a backup could not be written or read. It contains no secret.
 #[derive(Clone, Debug, thiserror::Error)]
-#[error("{0}")]
-pub struct BackupError(String);
+#[error("{reason}")]
+pub struct BackupError {
+    reason: String,
+    /// Set if the rows to save could not be read.
+    damaged_part: Option<folkmoot_storage::DamagedPart>,
+}
+
+impl BackupError {
+    /// Converts an error from archiving the member's own rows.
+    fn of_own_rows(error: &folkmoot_storage::StorageError) -> Self {
+        Self { reason: error.to_string(), damaged_part: error.damaged_part() }
+    }
+}
 
 macro_rules! from {
     ($($error:ty),*) => { $(impl From<$error> for BackupError {
         fn from(error: $error) -> Self {
-            Self(error.to_string())
+            Self { reason: error.to_string(), damaged_part: None }
         }
     })* };
 }

@@ -44,7 +44,7 @@ fn a_chain_skips_the_files_of_a_deposed_leader_and_refuses_a_gap() {
         Target::Time(0),
         Target::Time(3 * HOUR_MS),
     ] {
-        assert!(broken.chain(target).unwrap_err().0.contains("revisions 10 to 20"), "{target:?}");
+        assert!(broken.chain(target).unwrap_err().reason.contains("revisions 10 to 20"), "{target:?}");
     }
 }
 

@@ -277,7 +277,7 @@ impl Default for Config {
             snapshot_count: 10_000,
             snapshot_catchup_entries: 5_000,
             feature_gates: FeatureGates::default(),
-            auto_repair: false,
+            auto_repair: true,
             scrub_interval: Duration::from_secs(6 * 3600),
             corrupt_check_time: Duration::ZERO,
             compact_hash_check_time: Duration::from_secs(60),

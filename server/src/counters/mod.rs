@@ -18,7 +18,6 @@ mod traces;
 use std::sync::Arc;
 use std::time::Duration;
 
-use folkmoot_core::scrub;
 use folkmoot_core::types::MemberId;
 use folkmoot_proto::etcdserverpb::ScrubStatus;
 use folkmoot_tls::{Acceptor, Connector};
@@ -37,15 +36,6 @@ pub use problems::Surveyed;
 use renderer::Renderer;
 pub use runtime::{MethodMetrics, RuntimeMetrics};
 pub use traces::{RequestSpan, Traces};
-
-/// The extent of the damage that the scrub reports.
-#[derive(Clone, Copy, Debug)]
-pub struct ReportedDamage {
-    /// The kind of the damaged rows.
-    pub part: scrub::Part,
-    /// Revision of the database when the member started. This process has written all later ones.
-    pub revision_at_start: i64,
-}
 
 /// Counters of one member.
 pub struct Metrics {
@@ -69,8 +59,6 @@ pub struct Metrics {
     pub problems: Mutex<Option<Surveyed>>,
     /// Result of the scrub; `None` if it is disabled.
     pub scrub: Mutex<Option<ScrubStatus>>,
-    /// The damage that the scrub reports.
-    pub damage: Mutex<Option<ReportedDamage>>,
     /// Scrapes in progress.
     pub scrapes_running: InProgress,
     /// Completed scrapes.
@@ -97,7 +85,6 @@ impl Metrics {
             next_start: Arc::default(),
             problems: Mutex::default(),
             scrub: Mutex::default(),
-            damage: Mutex::default(),
             scrapes_running: InProgress::default(),
             scrapes: Counter::default(),
             renderer: Arc::default(),
@@ -105,11 +92,6 @@ impl Metrics {
             extensive,
             runtimes: Mutex::default(),
         }
-    }
-
-    /// Returns whether the scrub reports damage in this member's database.
-    pub fn reports_damage(&self) -> bool {
-        self.damage.lock().is_some()
     }
 
     /// Creates and registers the counters for one runtime.

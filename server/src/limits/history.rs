@@ -22,7 +22,8 @@ const ACCOUNTS_MAX: usize = 10_000;
 
 /// The accounts of all owners that are present.
 pub struct HistoryAccounts {
-    quota_bytes: u64,
+    /// The quota of the store; never 0.
+    pub quota_bytes: u64,
     /// The time at which each bucket is empty, or was last seen empty.
     empty_at: HashMap<Owner, Instant>,
     /// The same for the history of the whole store.

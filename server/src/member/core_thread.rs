@@ -17,6 +17,7 @@ use folkmoot_core::raft::{Role, RoleChange};
 use folkmoot_core::types::MemberId;
 
 use super::clock;
+use super::damage::DamageTracker;
 use super::inbox::Inbox;
 use super::published::Published;
 use super::reply_queue::{ReplyQueue, runtime_of};
@@ -50,6 +51,8 @@ pub struct CoreThread {
     pub reply_queues: Vec<Arc<ReplyQueue>>,
     /// The status that other threads read.
     pub published: Arc<Published>,
+    /// The damage that this member has found.
+    pub damage: Arc<DamageTracker>,
     /// Checks client credentials.
     pub authenticator: Arc<Authenticator>,
     /// Jobs for the WAL thread.
@@ -111,8 +114,14 @@ impl CoreThread {
                 self.log_lease_extension();
                 self.explain_unhealthy();
 
+                let (term, leader_log_end) = self.node.term_and_leader_log_end();
+                self.published.set_raft_position(term, leader_log_end);
+                if self.node.is_outvoted() && !self.published.corrupt() {
+                    self.damage.found_outvoted();
+                }
+
                 if let Err(fatal) = self.carry_out(&mut outputs, &mut replies) {
-                    self.fatal_handler.fail("core", &fatal);
+                    self.fatal_handler.fail_on_data("core", &fatal);
                     return;
                 }
                 if rest.peek().is_none() {
@@ -182,6 +191,14 @@ impl CoreThread {
             self.follow_status(&status);
         }
 
+        // The other members are intact, so the clients of a damaged one should try them.
+        if self.published.corrupt() {
+            let results = replies.iter_mut().flatten().map(|(_, result)| result);
+            for result in results.filter(|result| matches!(result, Err(Error::Corrupt))) {
+                *result = Err(Error::OutOfService);
+            }
+        }
+
         // Send replies last, so that the events and status are already published when a client gets its reply.
         for (reply_queue, replies) in self.reply_queues.iter().zip(replies) {
             if !replies.is_empty() {
@@ -220,8 +237,8 @@ impl CoreThread {
         self.published.set_unhealthy_reason(reason);
     }
 
-    /// Publishes a new status. Also passes changed members to the transport, and ends all watch streams if the state
-    /// has become corrupt.
+    /// Publishes a new status. Also passes changed members to the transport, and ends all calls and watch streams if
+    /// the member has gone out of service.
     fn follow_status(&mut self, status: &Status) {
         let known = self.known_members.replace(Arc::clone(&status.members));
         let members_changed = known.is_none_or(|known| !Arc::ptr_eq(&known, &status.members));
@@ -229,16 +246,23 @@ impl CoreThread {
             self.peers.set_members(status);
         }
 
-        if status.corrupt && !self.published.corrupt() {
-            tracing::error!(
-                "applied-index" = status.state_hash.0.0,
-                "this member's state is corrupt and it stops serving; disarm its CORRUPT alarm to replace the \
-                 state by the leader's"
-            );
-            self.hub.end_all();
+        let cause_before = self.published.out_of_service().map(|outage| outage.cause);
+        self.published.set(status);
+        if status.out_of_service == cause_before {
+            return;
         }
 
-        self.published.set(status);
+        let Some(reason) = status.out_of_service else {
+            tracing::info!("member is back in service");
+            return;
+        };
+        tracing::error!(
+            %reason,
+            "applied-index" = status.applied.0,
+            "member is out of service; run 'folkmoot inspect' for the next step"
+        );
+        self.hub.end_all();
+        self.reply_queues.iter().for_each(|queue| queue.abandon_pending());
     }
 
     fn send_to_wal(&self, job: WalJob) {

@@ -31,6 +31,10 @@ pub enum MemberChange {
     AlarmRaised(AlarmKind),
     /// An alarm of the member was cleared.
     AlarmCleared(AlarmKind),
+    /// This member has found damage in its data.
+    Damaged,
+    /// This member has replaced its damaged data.
+    Repaired,
     /// The ring of this member has dropped events up to this time.
     EventsDropped,
 }
@@ -49,6 +53,8 @@ impl MemberChange {
             Self::Reachable => "reachable",
             Self::AlarmRaised(_) => "alarm-raised",
             Self::AlarmCleared(_) => "alarm-cleared",
+            Self::Damaged => "damaged",
+            Self::Repaired => "repaired",
             Self::EventsDropped => "events-dropped",
         }
     }
@@ -67,6 +73,8 @@ impl MemberChange {
             Self::Reachable => format!("Member {name} is reachable again."),
             Self::AlarmRaised(kind) => format!("The alarm {} was raised for member {name}.", kind.name()),
             Self::AlarmCleared(kind) => format!("The alarm {} of member {name} was cleared.", kind.name()),
+            Self::Damaged => format!("Member {name} has damaged data."),
+            Self::Repaired => format!("Member {name} was repaired with the leader's data."),
             Self::EventsDropped => format!("Member {name} has dropped its older events of the cluster."),
         }
     }

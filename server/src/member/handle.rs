@@ -15,10 +15,11 @@ use folkmoot_core::stamp::Stamp;
 use folkmoot_core::types::{ClusterId, Instant64, LeaseId, MemberId};
 use folkmoot_proto::etcdserverpb::{LeaseTimeToLiveResponse, ResponseHeader};
 use folkmoot_proto::folkmootpb::BackUpResponse;
-use folkmoot_storage::{DataDir, DirIdentity, EngineSlot};
+use folkmoot_storage::{DamagedPart, DataDir, DirIdentity, EngineSlot};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedMutexGuard, oneshot, watch};
 
+use super::damage::{DamageTracker, Unreadable};
 use super::inbox::Inbox;
 use super::published::Published;
 use super::read_batcher::ReadBatcher;
@@ -55,6 +56,8 @@ pub type BackupRequest = oneshot::Sender<Result<BackUpResponse, String>>;
 
 /// State shared by all handles of one member. The accessors of [`NodeHandle`] describe its parts.
 pub(super) struct Shared {
+    /// The damage that this member has found.
+    pub damage: Arc<DamageTracker>,
     pub(super) identity: DirIdentity,
     pub(super) settings: Settings,
     pub(super) published: Arc<Published>,
@@ -255,7 +258,12 @@ impl NodeHandle {
 
     /// Opens a watch stream.
     pub fn watch(&self) -> WatchStream {
-        WatchStream::open(self.shared.hub.clone(), Arc::clone(&self.wake_queue))
+        let stream = WatchStream::open(self.shared.hub.clone(), Arc::clone(&self.wake_queue));
+        // The member may have ended its streams since it admitted this call.
+        if self.status().out_of_service().is_some() {
+            self.shared.hub.end_all();
+        }
+        stream
     }
 
     /// Returns a flag that is true once this member has had no leader for a while. It is used to end streams that
@@ -269,19 +277,32 @@ impl NodeHandle {
         self.shared.stopping.clone()
     }
 
-    /// Converts a failed read into an error for the client. A fatal failure also stops the server, unless the scrub
-    /// already reports damage.
+    /// Returns the damage that this member has found, and its repairs.
+    pub fn damage(&self) -> &DamageTracker {
+        &self.shared.damage
+    }
+
+    /// Converts a failed read into an error for the client. Damage is recorded, and any other fatal failure stops the
+    /// server.
     pub fn failed(&self, failure: Failure) -> CallError {
-        match failure {
-            Failure::Request(error) => CallError::Request(error),
-            // The damage is reported, and a read changes nothing. The quorum and the repair need this member running.
-            Failure::Fatal(_) if self.counters().reports_damage() => CallError::Request(Error::Corrupt),
-            Failure::Fatal(fatal) => {
-                self.shared.fatal_handler.fail("read", &fatal);
-                self.shared.inbox.close();
-                CallError::Request(Error::Stopped)
-            }
+        let fatal = match failure {
+            Failure::Request(error) => return error.into(),
+            Failure::Fatal(fatal) => fatal,
+        };
+        let Some(unreadable) = Unreadable::new(DamagedPart::of(&fatal), &fatal) else {
+            self.shared.fatal_handler.fail("read", &fatal);
+            self.shared.inbox.close();
+            return Error::Stopped.into();
+        };
+
+        // A read from before a quarantine may end after the repair has replaced its database.
+        let is_quarantined = self.status().corrupt();
+        if !is_quarantined {
+            self.damage().found_unreadable(&unreadable);
         }
+        // Not `OutOfService`, which promises that nothing was done: this may be the response to a write.
+        let others_serve = is_quarantined || self.damage().refuses_clients();
+        if others_serve { Error::Stopped.into() } else { Error::Corrupt.into() }
     }
 
     /// Replicates a command on behalf of `caller` and returns its result once it is applied on this member. Every

@@ -114,6 +114,11 @@ impl Inbox {
         self.queues.lock().closed = true;
         self.filled.notify_all();
     }
+
+    /// Returns whether [`Self::close`] was called.
+    pub fn is_closed(&self) -> bool {
+        self.queues.lock().closed
+    }
 }
 
 #[cfg(test)]

@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Instant;
 
 use folkmoot_core::cluster::{Alarm, Member};
-use folkmoot_core::node::{Status, StatusCounts};
-use folkmoot_core::types::MemberId;
+use folkmoot_core::node::{ClusterSpace, OutOfService, Status, StatusCounts};
+use folkmoot_core::types::{LogIndex, MemberId, Term};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 
@@ -16,8 +16,35 @@ use super::events::{EventRing, MemberChange, MemberEvent};
 /// Stored in place of the leader's id while there is no leader.
 const NO_LEADER: u64 = 0;
 
+/// A period in which the member sends its clients to other members.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Outage {
+    /// The current reason.
+    pub cause: OutOfService,
+    /// The start, in milliseconds since 1970.
+    pub since_ms: i64,
+}
+
+impl std::fmt::Display for Outage {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let since = jiff::Timestamp::from_millisecond(self.since_ms).unwrap_or_default();
+        write!(f, "{}; since={since:.0}", self.cause)
+    }
+}
+
+/// A member's place in Raft, taken at one moment.
+#[derive(Clone, Copy, Default)]
+pub struct RaftPosition {
+    /// No message of this member has had a later term.
+    pub term: Term,
+    /// If this member leads, an index beyond which it has sent no entry.
+    pub leader_log_end: Option<LogIndex>,
+    /// An applied index whose member table is published.
+    pub applied: u64,
+}
+
 /// The member's status. The core thread writes most fields, the storage thread sets the engine size, and the disk
-/// monitor sets `disk_low` and `memory_low`. Fields are updated individually, so a reader may see a mix of two updates.
+/// monitor sets `memory_low`. Fields are updated individually, so a reader may see a mix of two updates.
 pub struct Published {
     term: AtomicU64,
     leader: AtomicU64,
@@ -32,8 +59,12 @@ pub struct Published {
     leader_since: RwLock<Instant>,
     growths: AtomicU64,
     entry_format: AtomicU64,
-    disk_low: AtomicBool,
-    has_disk_alarm: AtomicBool,
+    outage: Mutex<Option<Outage>>,
+    space: Mutex<ClusterSpace>,
+    // Copies from the two fields above, which save each request a lock.
+    has_outage: AtomicBool,
+    is_space_exhausted: AtomicBool,
+    has_quota_alarm: AtomicBool,
     memory_low: AtomicBool,
     /// The status at the last change of its lists or of its cluster version.
     lists: RwLock<Status>,
@@ -43,6 +74,7 @@ pub struct Published {
     leader_changes: AtomicU64,
     counts: RwLock<StatusCounts>,
     events: Mutex<EventRing>,
+    raft_position: Mutex<RaftPosition>,
 }
 
 /// Logs how the members and alarms of `status` differ from those of `before`, and returns the changes.
@@ -96,14 +128,18 @@ impl Published {
             growths: AtomicU64::new(0),
             entry_format: AtomicU64::new(status.entry_format),
             memory_low: AtomicBool::new(false),
-            disk_low: AtomicBool::new(false),
-            has_disk_alarm: AtomicBool::new(false),
+            outage: Mutex::default(),
+            space: Mutex::default(),
+            has_outage: AtomicBool::new(false),
+            is_space_exhausted: AtomicBool::new(false),
+            has_quota_alarm: AtomicBool::new(false),
             lists: RwLock::new(status.clone()),
             engine_total_bytes: AtomicU64::new(0),
             engine_live_bytes: AtomicU64::new(0),
             unhealthy_reason: RwLock::new(String::new()),
             leader_changes: AtomicU64::new(0),
             counts: RwLock::default(),
+            raft_position: Mutex::default(),
             events: Mutex::new(EventRing::new(own_id)),
         };
         published.record(MemberChange::Started, own_id);
@@ -126,6 +162,8 @@ impl Published {
         self.confirmed.store(status.confirmed, Ordering::Release);
         self.growths.store(status.growths, Ordering::Release);
         *self.counts.write() = status.counts;
+        self.set_outage(status.out_of_service);
+        self.set_space(&status.space);
 
         if self.entry_format() != status.entry_format {
             self.entry_format.store(status.entry_format, Ordering::Release);
@@ -160,6 +198,16 @@ impl Published {
             (Some(old), None) => self.record(MemberChange::LeaderLost, old),
             _ => {}
         }
+    }
+
+    /// Updates [`Self::raft_position`]. The core thread calls it before it sends the messages of a drain.
+    pub fn set_raft_position(&self, term: Term, leader_log_end: Option<LogIndex>) {
+        *self.raft_position.lock() = RaftPosition { term, leader_log_end, applied: self.applied() };
+    }
+
+    /// Returns the position on which a member without its log relies.
+    pub fn raft_position(&self) -> RaftPosition {
+        *self.raft_position.lock()
     }
 
     /// Records that a change of the member `id` has happened now.
@@ -292,9 +340,36 @@ impl Published {
         self.removed_self.subscribe()
     }
 
-    /// Returns whether free space on the data disk has dropped to the reserve kept for the WAL and the engine.
-    pub fn disk_low(&self) -> bool {
-        self.disk_low.load(Ordering::Relaxed)
+    /// Returns why and since when this member serves no clients; `None` if it does.
+    pub fn out_of_service(&self) -> Option<Outage> {
+        if self.has_outage.load(Ordering::Acquire) { *self.outage.lock() } else { None }
+    }
+
+    fn set_outage(&self, cause: Option<OutOfService>) {
+        let mut outage = self.outage.lock();
+        let since_ms = || outage.map_or_else(|| clock::wall_ms().cast_signed(), |outage| outage.since_ms);
+        *outage = cause.map(|cause| Outage { cause, since_ms: since_ms() });
+        self.has_outage.store(cause.is_some(), Ordering::Release);
+    }
+
+    /// Returns the space that the members have reported.
+    pub fn space(&self) -> ClusterSpace {
+        self.space.lock().clone()
+    }
+
+    /// Returns [`ClusterSpace::is_exhausted`].
+    pub fn is_space_exhausted(&self) -> bool {
+        self.is_space_exhausted.load(Ordering::Relaxed)
+    }
+
+    fn set_space(&self, space: &ClusterSpace) {
+        let was_exhausted = self.is_space_exhausted.swap(space.is_exhausted, Ordering::Relaxed);
+        *self.space.lock() = space.clone();
+        if space.is_exhausted && !was_exhausted {
+            tracing::warn!("no majority has disk space, rejecting writes that need some");
+        } else if was_exhausted && !space.is_exhausted {
+            tracing::info!("no longer rejecting writes for lack of disk space");
+        }
     }
 
     /// Returns whether the keys and leases have used up their part of the memory.
@@ -308,18 +383,13 @@ impl Published {
     }
 
     /// Returns whether this member has raised its `NOSPACE` alarm, and must clear it once it has space again.
-    pub fn has_disk_alarm(&self) -> bool {
-        self.has_disk_alarm.load(Ordering::Relaxed)
+    pub fn has_quota_alarm(&self) -> bool {
+        self.has_quota_alarm.load(Ordering::Relaxed)
     }
 
-    /// Sets [`Self::has_disk_alarm`], and returns its previous value.
-    pub fn swap_disk_alarm(&self, has_alarm: bool) -> bool {
-        self.has_disk_alarm.swap(has_alarm, Ordering::Relaxed)
-    }
-
-    /// Sets whether the disk is low on space; see [`Self::disk_low`].
-    pub fn set_disk_low(&self, low: bool) {
-        self.disk_low.store(low, Ordering::Relaxed);
+    /// Sets [`Self::has_quota_alarm`], and returns its previous value.
+    pub fn swap_quota_alarm(&self, has_alarm: bool) -> bool {
+        self.has_quota_alarm.swap(has_alarm, Ordering::Relaxed)
     }
 
     /// Returns the members, ordered by id.

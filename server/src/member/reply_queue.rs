@@ -163,6 +163,13 @@ impl ReplyQueue {
         }
     }
 
+    /// Ends the pending requests with [`Error::Timeout`], because they may still take effect.
+    pub fn abandon_pending(&self) {
+        for entry in &mut self.waiters.lock().entries {
+            entry.end(Err(WaitEnd::Failed(Error::Timeout)));
+        }
+    }
+
     /// Ends all pending and all future requests with [`Error::Stopped`].
     pub fn stop(&self) {
         let mut waiters = self.waiters.lock();

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use folkmoot_core::cluster::AlarmKind;
 use folkmoot_core::types::MemberId;
-use folkmoot_storage::{DataDir, Database};
+use folkmoot_storage::Database;
 
 use super::storage_thread::StorageContext;
 use crate::limits::CopyWriter;
@@ -19,20 +19,27 @@ pub fn is_disputed(context: &StorageContext) -> bool {
     let alarms = context.published.alarms();
     let has_alarm =
         alarms.iter().any(|alarm| alarm.kind == AlarmKind::Corrupt && suspects.contains(&alarm.member));
-    context.published.corrupt() || has_alarm
+    context.damage.current().is_some() || has_alarm
 }
 
-/// Saves the state if it is readable and the disk has room, and logs the result. A failure does not stop the repair,
-/// because the cluster may need this member for its quorum.
-pub fn set_aside(engine: &dyn Database, dir: &DataDir) {
+/// Saves the state as a snapshot, or keeps its files if it is unreadable or the disk has no room. A failure does not stop
+/// the repair, because the cluster may need this member for its quorum.
+pub fn set_aside(engine: &dyn Database, StorageContext { dir, damage, .. }: &StorageContext) {
     // Not even a shutdown cancels the copy, because the installation would follow it.
     let cancel_on_drop = Arc::new(());
     let writer = |file| CopyWriter::new(file, Arc::downgrade(&cancel_on_drop), engine.usage().live_bytes);
 
-    match dir.set_aside(&*engine.view(), writer) {
+    let found_ms = damage.current().map_or(super::wall_ms().cast_signed(), |damage| damage.since_ms);
+    let keep_files = || dir.set_aside_database_files(found_ms);
+    let kept = match damage.placeholder() {
+        Some(_) => keep_files(),
+        None => dir.set_aside(&*engine.view(), writer).or_else(|_| keep_files()),
+    };
+
+    match kept {
         Ok(path) => tracing::warn!(
             path = %path.display(),
-            "set aside the state that the repair replaces; remove this snapshot once you have checked the cluster's data"
+            "set aside the state that the repair replaces; remove it once you have checked the cluster's data"
         ),
         Err(error) => {
             tracing::error!(%error, "cannot set aside the state that the repair replaces, discarding it")

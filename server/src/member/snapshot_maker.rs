@@ -13,7 +13,6 @@ use folkmoot_storage::{Database, StorageError, lower_thread_priority, snapshot};
 use super::storage_thread::StorageContext;
 use super::tasks::spawn_thread;
 use crate::limits::CopyWriter;
-use crate::member::peer::stop_if_damaged;
 
 /// Delay before retrying after an archive could not be written. Retries are expensive: each may write out the whole
 /// store.
@@ -54,6 +53,7 @@ pub fn make_snapshot(
     if !context.snapshots.needs_archives()
         && let Some(made) = snapshot::make_checkpoint(&*engine, &dir).transpose()
     {
+        let made = made.inspect_err(|error| context.damage.check(error));
         report(id, dir, made, context);
         return None;
     }
@@ -66,7 +66,7 @@ pub fn make_snapshot(
         let writer = |file| CopyWriter::new(file, cancel_token.clone(), engine.usage().live_bytes);
         let made = snapshot::make_archive(&*engine.view(), &dir, writer);
         if let Err(error) = &made {
-            stop_if_damaged(error, &own_context.fatal_handler);
+            own_context.damage.check(error);
             // Try a checkpoint next time, so that members that use RocksDB can still catch up.
             own_context.snapshots.use_archives(false);
             // Unless cancelled, delay the report, because the core then requests the next snapshot.

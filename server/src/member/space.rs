@@ -5,11 +5,11 @@
 //! - From 5/8 of the quota, a heavy writer of history is paced if other owners use the store.
 //! - At the quota, large writes wait for space. Small ones pass, and those of any heavy writer are paced.
 //!
-//! `upkeep::reclaim` frees the space, and decides whether the store is full.
+//! `upkeep::reclaim` frees the space, decides whether the store is full, and lowers the quota to fit the volumes.
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicI64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use folkmoot_core::error::Error;
@@ -42,8 +42,7 @@ pub(super) enum Delay {
 
 /// The state of `--compact-near-quota`.
 pub struct Space {
-    /// The quota of this member.
-    pub quota_bytes: u64,
+    quota_bytes: AtomicU64,
     accounts: Mutex<HistoryAccounts>,
     /// Each write that is being paced holds a clone of its owner's token.
     paced: Mutex<HashMap<Owner, Arc<()>>>,
@@ -56,19 +55,31 @@ pub struct Space {
 impl Space {
     /// Returns `None` unless the member compacts near its quota. `was_full` holds until the store is measured.
     pub(super) fn new(settings: &Settings, was_full: bool) -> Option<Self> {
-        let quota_bytes = settings.quota_bytes.filter(|bytes| *bytes >= QUOTA_BYTES_MIN)?;
-        if settings.config.compact_near_quota == Some(false) {
+        let quota_bytes = settings.quota_bytes.unwrap_or(u64::MAX);
+        if quota_bytes < QUOTA_BYTES_MIN || settings.config.compact_near_quota == Some(false) {
             return None;
         }
 
         Some(Self {
-            quota_bytes,
+            quota_bytes: AtomicU64::new(quota_bytes),
             accounts: Mutex::new(HistoryAccounts::new(quota_bytes)),
             paced: Mutex::default(),
             is_full: AtomicBool::new(was_full),
             settled_revision: AtomicI64::new(0),
             room: Notify::new(),
         })
+    }
+
+    /// Returns the quota in effect: `--quota-backend-bytes`, or less on small volumes.
+    pub fn quota_bytes(&self) -> u64 {
+        self.quota_bytes.load(Relaxed)
+    }
+
+    /// Sets [`Self::quota_bytes`], to at least 1 MiB.
+    pub fn set_quota(&self, bytes: u64) {
+        let bytes = bytes.max(QUOTA_BYTES_MIN);
+        self.quota_bytes.store(bytes, Relaxed);
+        self.accounts.lock().quota_bytes = bytes;
     }
 
     /// Returns whether the live data alone fills the quota.
@@ -193,14 +204,14 @@ impl Space {
 
     /// Returns whether the database has reached 5/8 of its quota, the size from which writes may be paced.
     fn is_near_quota(&self, node: &NodeHandle) -> bool {
-        let pacing_from_bytes = self.quota_bytes / 8 * 5;
+        let pacing_from_bytes = self.quota_bytes() / 8 * 5;
         node.database_bytes() >= pacing_from_bytes
     }
 
     /// Returns whether the database is below its quota, or one write must pass so that more can be reclaimed: the
     /// tombstones of the newest revision can be compacted only after the next write.
     fn has_room(&self, node: &NodeHandle) -> bool {
-        if node.database_bytes() < self.quota_bytes {
+        if node.database_bytes() < self.quota_bytes() {
             return true;
         }
         !self.is_full() && node.reader().revision() == self.settled_revision.load(Relaxed)

@@ -3,8 +3,9 @@
 use std::io;
 
 use folkmoot_core::error::Fatal;
-use folkmoot_storage::StorageError;
+use folkmoot_storage::{DamagedPart, StorageError};
 
+use super::Unreadable;
 use crate::config::ConfigError;
 
 /// Reason why a server could not be started.
@@ -51,6 +52,9 @@ pub enum StartError {
     /// The stored data is damaged, or the engine failed.
     #[error(transparent)]
     Fatal(#[from] Fatal),
+    /// The member has stopped at damaged data.
+    #[error(transparent)]
+    Damaged(#[from] Unreadable),
     /// This member is not allowed to join or bootstrap the cluster.
     #[error(transparent)]
     Join(#[from] crate::member::peer::JoinError),
@@ -72,4 +76,16 @@ pub enum StartError {
     /// The member failed before it could serve.
     #[error("member failed while it started: {0}")]
     Failed(String),
+}
+
+impl StartError {
+    /// Returns the damage that has caused this error, if any.
+    pub(crate) fn unreadable(&self) -> Option<Unreadable> {
+        match self {
+            Self::Storage(error) => Unreadable::new(error.damaged_part(), error),
+            Self::Fatal(fatal) => Unreadable::new(DamagedPart::of(fatal), fatal),
+            Self::Damaged(unreadable) => Some(unreadable.clone()),
+            _ => None,
+        }
+    }
 }

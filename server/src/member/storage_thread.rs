@@ -23,6 +23,7 @@ use folkmoot_storage::{
 use tokio::sync::{oneshot, watch};
 
 use super::backlog::Backlog;
+use super::damage::DamageTracker;
 use super::gc_pace::{self, GcPace};
 use super::inbox::Inbox;
 use super::published::Published;
@@ -191,7 +192,12 @@ impl StorageHandle {
 
     /// Returns whether the engine cannot write or flush until the disk has more free space.
     pub fn waits_for_space(&self) -> bool {
-        self.flags.flush_due.load(Ordering::Acquire) || *self.flags.writes_rejected.borrow()
+        self.flags.flush_due.load(Ordering::Acquire) || self.rejects_writes()
+    }
+
+    /// Returns whether the engine rejects rows for lack of disk space. RocksDB notices new space only after seconds.
+    pub fn rejects_writes(&self) -> bool {
+        *self.flags.writes_rejected.borrow()
     }
 
     /// Waits until garbage collection has finished for `compact_revision`.
@@ -337,6 +343,8 @@ pub struct StorageContext {
     pub hub: HubHandle,
     /// The member's published status, where this thread reports the engine's size.
     pub published: Arc<Published>,
+    /// The damage that this member has found.
+    pub damage: Arc<DamageTracker>,
     /// Reads the key store.
     pub reader: Reader,
     /// Snapshot files by id.
@@ -353,7 +361,7 @@ impl StorageThread {
     /// Runs until stopped. If the engine fails, the server stops.
     pub fn run(mut self, context: &StorageContext) {
         if let Err(fatal) = self.work(context) {
-            context.fatal_handler.fail("storage", &fatal);
+            context.fatal_handler.fail_on_data("storage", &fatal);
             context.inbox.close();
         }
     }
@@ -610,9 +618,10 @@ impl StorageThread {
         snapshot::mark_installed(&staged_dir, index, context.dir.disk_id()).map_err(failed)?;
 
         if is_disputed(context) {
-            set_aside(&*self.engine.current(), &context.dir);
+            set_aside(&*self.engine.current(), context);
         }
 
+        let old_dir = context.dir.db_dir();
         let dir = context.dir.install_engine(&staged_dir).map_err(failed)?;
         let new = engine::open(&dir, None, self.engine_options).map_err(failed)?;
         let applied = Applied::load(&*new)?
@@ -628,6 +637,11 @@ impl StorageThread {
         self.plan_garbage()?;
 
         tracing::info!("applied-index" = applied.index.0, revision = applied.revision, "applied snapshot");
+        if context.damage.placeholder().is_some() {
+            // If this fails, the next start removes the directory.
+            let _ = context.dir.remove_old_engine(&old_dir);
+        }
+        context.damage.database_replaced();
         context.inbox.complete(Input::SnapshotInstalled { staged });
         remove_when_unused(old, Arc::downgrade(&context.dir));
         Ok(())

@@ -2,21 +2,27 @@
 //!
 //! Every thread of the server, and every task that others depend on, runs under a [`FatalHandler`]. The first failure
 //! is logged, pending requests end, and the process exits. No thread is restarted and no failed write is retried,
-//! because the state after a failure is unknown.
+//! because the state after a failure is unknown. After damage, the whole server starts again for its repair.
 
 use std::fmt::Display;
 use std::future::Future;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
 
+use folkmoot_core::error::Fatal;
+use folkmoot_storage::DamagedPart;
 use futures_util::FutureExt as _;
 use tokio::sync::watch;
+
+use super::Unreadable;
 
 /// Records the first fatal failure of the server. Each thread has a clone.
 #[derive(Clone, Default)]
 pub struct FatalHandler {
     failed: watch::Sender<Option<String>>,
+    unreadable: Arc<OnceLock<Unreadable>>,
 }
 
 impl FatalHandler {
@@ -33,6 +39,28 @@ impl FatalHandler {
         if is_first {
             tracing::error!(thread, %error, "server failed, stopping");
         }
+    }
+
+    /// Stops the server after a failure that may come from damaged data.
+    pub fn fail_on_data(&self, thread: &str, fatal: &Fatal) {
+        match Unreadable::new(DamagedPart::of(fatal), fatal) {
+            Some(unreadable) => self.stop_for_repair(unreadable),
+            None => self.fail(thread, fatal),
+        }
+    }
+
+    /// Stops a server that cannot continue with its data, unless it has failed before.
+    pub fn stop_for_repair(&self, unreadable: Unreadable) {
+        self.failed.send_if_modified(|failed| {
+            let is_first = failed.is_none();
+            failed.get_or_insert_with(|| self.unreadable.get_or_init(|| unreadable).to_string());
+            is_first
+        });
+    }
+
+    /// Returns the damage that has stopped the server, if any.
+    pub fn unreadable(&self) -> Option<Unreadable> {
+        self.unreadable.get().cloned()
     }
 
     /// Returns the failure, if there was one.

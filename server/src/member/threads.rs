@@ -8,7 +8,7 @@ use folkmoot_core::auth::Caller;
 use folkmoot_core::env::Engine;
 use folkmoot_core::limits;
 use folkmoot_core::mvcc::Reader;
-use folkmoot_core::node::{Node, NodeConfig, moved_members};
+use folkmoot_core::node::{Condition, Node, NodeConfig, moved_members};
 use folkmoot_core::types::MemberId;
 use folkmoot_core::wal::Recovered;
 use folkmoot_core::watch::{Hub, HubConfig};
@@ -18,6 +18,7 @@ use tokio::sync::{mpsc, watch};
 
 use super::certificates::Certificates;
 use super::core_thread::CoreThread;
+use super::damage::{Damage, DamageTracker, Unreadable};
 use super::handle::{NodeHandle, Shared};
 use super::inbox::Inbox;
 use super::published::Published;
@@ -32,7 +33,8 @@ use crate::config::{ClientLimits, Gate, Settings};
 use crate::counters::{ApplyTimer, Metrics, Traces};
 use crate::limits::Budgets;
 use crate::member::peer::{
-    self, HashMessage, KnownDisks, PeerSocket, PeersSetup, PeersThread, ScrubMessage, SnapshotTable,
+    self, HashMessage, KnownDisks, PeerSocket, PeersSetup, PeersThread, RepairMessage, ScrubMessage,
+    SnapshotTable,
 };
 use crate::member::watch::{HubHandle, WakeQueue, hub_thread};
 
@@ -41,6 +43,8 @@ use crate::member::watch::{HubHandle, WakeQueue, hub_thread};
 const HASH_MESSAGES_MAX: usize = 16;
 /// Capacity of the queue for the scrub. When it is full, messages are dropped, and their slices are compared again.
 const SCRUB_MESSAGES_MAX: usize = 16;
+/// Capacity of the queue for repairs. When it is full, messages are dropped, and their requests are repeated.
+const REPAIR_MESSAGES_MAX: usize = 256;
 /// Lower bound of [`NodeConfig::disk_stall`].
 const DISK_STALL_MIN: Duration = Duration::from_secs(1);
 /// Default interval between the progress notifications of a watcher.
@@ -71,6 +75,8 @@ pub struct OpenedStore {
     pub is_forced: bool,
     /// Whether this start has created a new cluster.
     pub has_bootstrapped: bool,
+    /// The damage because of which `engine` is only a placeholder.
+    pub placeholder: Option<Unreadable>,
 }
 
 /// A member whose threads run.
@@ -87,6 +93,8 @@ pub struct StartedMember {
     pub hash_messages: mpsc::Receiver<(MemberId, HashMessage)>,
     /// Messages of the scrub.
     pub scrub_messages: mpsc::Receiver<(MemberId, ScrubMessage)>,
+    /// Messages about repairs.
+    pub repair_messages: mpsc::Receiver<(MemberId, RepairMessage)>,
 }
 
 /// The member's threads, and the handles that stop them.
@@ -175,6 +183,7 @@ pub fn start_member(
         disks,
         is_forced,
         has_bootstrapped,
+        placeholder,
     } = opened;
     let config = &settings.config;
     let traces = match config.tracing.enabled {
@@ -188,7 +197,15 @@ pub fn start_member(
     let mut node_config =
         node_config(&settings, &budgets.connections.limits, identity, generation, step_bytes);
     node_config.has_bootstrapped = has_bootstrapped;
-    let moved = moved_members(Arc::clone(&engine) as Arc<dyn Engine>, &recovered)?;
+    if placeholder.is_some() {
+        node_config.condition = Condition::Placeholder;
+    } else if Damage::read(&dir).is_some_and(|damage| damage.is_quarantined) {
+        node_config.condition = Condition::Quarantined;
+    }
+    let moved = match placeholder {
+        Some(_) => Vec::new(),
+        None => moved_members(Arc::clone(&engine) as Arc<dyn Engine>, &recovered)?,
+    };
     let mut node = Node::new(node_config, Arc::clone(&engine) as Arc<dyn Engine>, recovered)?;
 
     let heartbeat = Duration::from_millis(config.heartbeat_ms);
@@ -217,13 +234,23 @@ pub fn start_member(
         (0..settings.runtime_threads).map(|index| Arc::new(ReplyQueue::new(index as u8))).collect();
     let fatal_handler = FatalHandler::default();
     let snapshots = Arc::new(SnapshotTable::default());
+    let damage = Arc::new(DamageTracker::new(
+        Arc::clone(&dir),
+        Arc::clone(&inbox),
+        Arc::clone(&published),
+        placeholder.as_ref(),
+        reader.stored_revision(),
+    ));
 
     let (hash_sender, hash_messages) = mpsc::channel(HASH_MESSAGES_MAX);
     let (scrub_sender, scrub_messages) = mpsc::channel(SCRUB_MESSAGES_MAX);
+    let (repair_sender, repair_messages) = mpsc::channel(REPAIR_MESSAGES_MAX);
     let setup = PeersSetup {
         election_timeout: Duration::from_millis(config.election_ms),
         hash_messages: hash_sender,
         scrub_messages: scrub_sender,
+        repair_messages: repair_sender,
+        damage: Arc::clone(&damage),
         identity: folkmoot_peer::Identity {
             cluster: identity.cluster_id,
             member: identity.member_id,
@@ -261,10 +288,11 @@ pub fn start_member(
     let (stopping, stopped) = watch::channel(false);
     let (leaderless_sender, leaderless) = watch::channel(false);
     let shared = Arc::new(Shared {
+        damage: Arc::clone(&damage),
         identity,
         budgets,
         backup_requests: Default::default(),
-        space: Space::new(&settings, dir.has_marker(Marker::DiskAlarm)),
+        space: Space::new(&settings, dir.has_marker(Marker::QuotaAlarm)),
         settings,
         published: Arc::clone(&published),
         reader,
@@ -290,6 +318,7 @@ pub fn start_member(
         reply_queues: reply_queues.clone(),
         published: Arc::clone(&published),
         authenticator,
+        damage: Arc::clone(&damage),
         wal: wal_jobs,
         storage: storage.clone(),
         hub: hub.clone(),
@@ -306,6 +335,7 @@ pub fn start_member(
         inbox: Arc::clone(&inbox),
         hub: hub.clone(),
         published,
+        damage,
         reader: core.node.reader(),
         snapshots,
         dir: Arc::clone(&dir),
@@ -365,6 +395,7 @@ pub fn start_member(
         leaderless: leaderless_sender,
         hash_messages,
         scrub_messages,
+        repair_messages,
     })
 }
 

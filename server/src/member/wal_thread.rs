@@ -1,7 +1,7 @@
 //! The thread that writes the WAL. It combines all queued writes into one append and one sync.
 
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use crossbeam_channel::Receiver;
 use folkmoot_core::node::{Input, WalWrite};
@@ -12,6 +12,9 @@ use folkmoot_storage::{StorageError, Wal, boost_current_thread};
 use super::inbox::Inbox;
 use super::tasks::FatalHandler;
 use crate::counters::LogMetrics;
+
+/// Pause between two attempts to extend the log on a full disk.
+const SPACE_RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// A job for the log thread.
 pub enum WalJob {
@@ -58,7 +61,13 @@ pub fn run(
         }
 
         if let Some(number) = number {
-            if let Err(error) = append(&mut wal, &batches, sync && may_sync, metrics) {
+            let appended = match wait_for_space(&wal, &batches, inbox) {
+                Ok(true) => append(&mut wal, &batches, sync && may_sync, metrics),
+                // Nothing that waits for these batches was acknowledged.
+                Ok(false) => break,
+                Err(error) => Err(error),
+            };
+            if let Err(error) = appended {
                 fatal_handler.fail("wal", &error);
                 inbox.close();
                 return;
@@ -79,6 +88,22 @@ pub fn run(
     if let Err(error) = wal.close() {
         fatal_handler.fail("wal", &error);
     }
+}
+
+/// Waits until the log has room for the batches. Returns `false` if the member stops first.
+fn wait_for_space(wal: &Wal, batches: &[WalBatch], inbox: &Inbox) -> Result<bool, StorageError> {
+    if wal.reserve(batches)? {
+        return Ok(true);
+    }
+
+    tracing::warn!("no disk space for the log, waiting until there is some");
+    while !inbox.is_closed() {
+        std::thread::sleep(SPACE_RETRY_PAUSE);
+        if wal.reserve(batches)? {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Appends the batches, then syncs them. The reported time of a sync includes the write: with direct I/O, the write is

@@ -2,7 +2,7 @@
 
 use folkmoot_core::cluster::AlarmKind;
 use folkmoot_core::error::Error;
-use folkmoot_peer::SnapshotProgress;
+use folkmoot_peer::{SnapshotProgress, SpaceShortage};
 use http::{Response, StatusCode, header};
 use serde_json::json;
 
@@ -100,6 +100,9 @@ async fn unhealthy_reason(node: &NodeHandle, query: &Query) -> Option<String> {
     if let Some(reason) = closed_to_clients(node) {
         return Some(format!("NOT SERVING:{reason}"));
     }
+    if node.status().is_space_exhausted() && !query.excluded(AlarmKind::NoSpace.name()) {
+        return Some("NOSPACE:no majority has disk space".into());
+    }
     check_linearizable_read(node).await.err().map(|error| format!("RANGE ERROR:{error}"))
 }
 
@@ -153,6 +156,14 @@ pub async fn respond_to_probe(
 
 /// Responds with the `lines` of the checks, and with the progress of the snapshot that this member is waiting for.
 fn failed_probe(node: &NodeHandle, mut lines: String) -> Response<ResponseBody> {
+    for SpaceShortage { to, needed_bytes, free_bytes, .. } in node.peers().space_shortages() {
+        if to == node.member_id() {
+            lines.push_str(&format!(
+                "no disk space for a snapshot, free some or enlarge the disk: needed_bytes={needed_bytes} \
+                 free_bytes={free_bytes}\n"
+            ));
+        }
+    }
     for SnapshotProgress { to, bytes, total_bytes, .. } in node.peers().snapshot_progress() {
         if to == node.member_id() {
             lines.push_str(&format!("receiving a snapshot: {bytes} of {total_bytes} bytes\n"));
@@ -162,13 +173,17 @@ fn failed_probe(node: &NodeHandle, mut lines: String) -> Response<ResponseBody> 
 }
 
 /// Returns the reason why the client listeners do not serve. Metrics listeners open before them.
-fn closed_to_clients(node: &NodeHandle) -> Option<&'static str> {
+fn closed_to_clients(node: &NodeHandle) -> Option<String> {
     if node.status().is_removed() {
-        Some("member was removed")
+        Some("member was removed".into())
     } else if *node.stopping().borrow() || node.fatal_handler().failure().is_some() {
-        Some("member is stopping")
+        Some("member is stopping".into())
+    } else if let Some(outage) = node.status().out_of_service() {
+        Some(format!("member is out of service: {outage}"))
+    } else if node.damage().refuses_clients() {
+        Some("member has found damaged data".into())
     } else if !node.status().accepts_clients() {
-        Some("member is starting")
+        Some("member is starting".into())
     } else {
         None
     }

@@ -295,18 +295,22 @@ metrics! {
         };
     "folkmoot_connections" Gauge [] "Open connections of clients." =>
         |view, out| out.value(view.sum(|runtime| runtime.connections.get()));
+    "folkmoot_data_damaged" Gauge [] "Whether this member has found damage in its data that is not repaired yet." =>
+        |view, out| out.value(view.vitals.damage.is_some());
     "folkmoot_data_missing" Gauge [] "Whether the data directory was deleted, moved or cannot be read." =>
         |view, out| out.value(view.vitals.data_missing);
-    "folkmoot_disk_free_bytes" Gauge [] "Free space on the disk of the data directory." =>
+    "folkmoot_disk_free_bytes" Gauge [] "Free space on the disk of the data directory, or on that of --wal-dir if it is fuller." =>
         |view, out| if let Some(disk) = &view.disk {
             out.value(disk.free_bytes);
         };
-    "folkmoot_disk_reserved_bytes" Gauge [] "Free space below which this member raises the alarm NOSPACE." =>
+    "folkmoot_disk_reserved_bytes" Gauge [] "Free space below which the disk counts as full." =>
         |view, out| if let Some(disk) = &view.disk {
             out.value(disk.reserved_bytes());
         };
     "folkmoot_issuers_failing" Gauge [] "Trusted issuers whose keys this member cannot refresh." =>
         |view, out| out.value(view.vitals.issuers.iter().filter(|issuer| issuer.failing_since_ms != 0).count());
+    "folkmoot_last_repair_timestamp_seconds" Gauge [] "End of this member's last repair; 0 for none." =>
+        |view, out| out.value(view.vitals.repaired_time_ms as f64 / 1e3);
     "folkmoot_leases" Gauge [] "Leases." =>
         |view, out| out.value(view.counts.leases);
     "folkmoot_limit_used_ratio" Gauge ["limit"] "Used part of a limit that all clients share." =>
@@ -325,6 +329,8 @@ metrics! {
         };
     "folkmoot_memory_limit_bytes" Gauge [] "Resident memory above which the member closes connections." =>
         |view, out| out.value(view.node.limits().memory_bytes);
+    "folkmoot_out_of_service" Gauge [] "Whether this member sends its clients to other members, for a full disk or damaged data." =>
+        |view, out| out.value(view.status.out_of_service().is_some());
     "folkmoot_peers_unreachable" Gauge [] "Other members that are disconnected, or accept no new connection at their peer URLs." =>
         |view, out| out.value(view.vitals.disconnected_peers.len());
     "folkmoot_prefix_quota_limit" Gauge ["prefix" "unit"] "Keys or bytes that --prefix-quotas allows below a prefix." =>
@@ -345,10 +351,8 @@ metrics! {
         };
     "folkmoot_quota_compactions_total" Counter [] "Compactions that this member has caused because its database was near the quota." =>
         |view, out| out.value(view.metrics.engine.quota_compactions.get());
-    "folkmoot_scrub_damaged" Gauge [] "Whether the scrub has found damage in this member's database." =>
-        |view, out| if let Some(scrub) = &view.vitals.scrub {
-            out.value(!scrub.damage.is_empty());
-        };
+    "folkmoot_repairs_total" Counter [] "Times that this member has replaced damaged data. It survives a restart." =>
+        |view, out| out.value(view.vitals.repairs);
     "folkmoot_scrub_last_success_timestamp_seconds" Gauge [] "End of the last pass of the scrub without damage; 0 for none." =>
         |view, out| if let Some(scrub) = &view.vitals.scrub {
             out.value(scrub.passed_time_ms as f64 / 1e3);
@@ -371,7 +375,9 @@ metrics! {
         |view, out| for transfer in view.node.peers().snapshot_progress() {
             out.labelled(&[&transfer.from.to_string(), &transfer.to.to_string()], transfer.bytes);
         };
-    "folkmoot_state_corrupt" Gauge [] "Whether this member's state differs from that of the other members." =>
+    "folkmoot_space_exhausted" Gauge [] "Whether this member rejects puts because no majority has room for them." =>
+        |view, out| out.value(view.vitals.space_exhausted);
+    "folkmoot_state_corrupt" Gauge [] "Whether this member serves no clients because its data is damaged or outvoted." =>
         |view, out| out.value(view.status.corrupt());
     "folkmoot_storage_engine_info" Gauge ["engine"] "Storage engine, as a label." =>
         |view, out| out.labelled(&[view.node.engine().current().kind().name()], true);

@@ -47,7 +47,7 @@ pub struct View<'a> {
     pub watches: HubStats,
     /// Storage engine statistics.
     pub engine: EngineState,
-    /// Space on the disk of the data directory; `None` if it is unknown.
+    /// Space on the fuller of the disks of the database and the log; `None` if it is unknown.
     pub disk: Option<DiskSpace>,
     /// The problems of applications, if this member surveys them.
     pub surveyed: Option<Surveyed>,
@@ -85,7 +85,7 @@ impl<'a> View<'a> {
             store: node.reader().counts(),
             watches: node.hub().stats(),
             engine: EngineState { memory_bytes: engine.memory_bytes(), views: engine.view_count() },
-            disk: DiskSpace::of(node.data_dir().path()).ok(),
+            disk: crate::upkeep::fullest_disk(node),
             process: ProcessUsage::read(),
         };
 

@@ -16,7 +16,7 @@ use folkmoot_storage::{
 fn read(data_dir: &Path) -> Result<CheckedStore, StorageError> {
     let options = StoreOptions { engine: EngineOptions::for_machine(0), ..StoreOptions::default() };
     let dir = DataDir::open(data_dir, None)?;
-    crate::upkeep::refuse_recorded_damage(&dir)?;
+    crate::member::refuse_recorded_damage(&dir)?;
     CheckedStore::read(dir, options)
 }
 

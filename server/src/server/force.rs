@@ -55,7 +55,7 @@ pub fn plan(
     }
 
     // Alone, the member would have no copy to differ from, and its scrub would pass.
-    crate::upkeep::refuse_recorded_damage(store.dir())
+    crate::member::refuse_recorded_damage(store.dir())
         .map_err(|error| StartError::Force(error.to_string()))?;
     check_complete(store.engine()).map_err(|error| StartError::Force(error.to_string()))?;
 

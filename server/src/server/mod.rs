@@ -10,13 +10,16 @@
 mod auth_file;
 mod auto;
 mod bootstrap;
+mod disk_wait;
 mod force;
 mod next_start;
+mod placeholder;
 mod signals;
 mod store;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::Duration;
 
 use folkmoot_core::auth::Caller;
@@ -36,7 +39,8 @@ use crate::http::{Listener, Runtimes, Serves, Service, by_address, listener, sur
 use crate::limits::MemoryMonitor;
 use crate::member::peer::PeerSocket;
 use crate::member::{
-    Certificates, NodeHandle, StartError, StartedMember, Threads, acceptor_for, spawn_thread, start_member,
+    Certificates, NodeHandle, StartError, StartedMember, Threads, Unreadable, acceptor_for, spawn_thread,
+    start_member,
 };
 use crate::os::raise_file_limit;
 use crate::upkeep;
@@ -44,6 +48,10 @@ use crate::version::{CLUSTER_VERSION, ETCD_VERSION, major_minor};
 
 /// Interval at which a stopping server checks whether a defragmentation has ended.
 const DEFRAGMENTATION_POLL: Duration = Duration::from_millis(10);
+/// Interval at which a starting server checks whether it is out of service.
+const OUTAGE_POLL: Duration = Duration::from_millis(50);
+/// Pause before a member that already runs on a placeholder starts again.
+const RESTART_PAUSE: Duration = Duration::from_millis(500);
 /// Time that a removed member keeps running, to notify the other members that it has applied its removal.
 const REMOVAL_GRACE: Duration = Duration::from_secs(1);
 
@@ -71,10 +79,34 @@ pub struct Server {
 
 impl Server {
     /// Starts a server and returns when it accepts clients, or finds that its member has been [removed](Self::removed).
+    /// If its data is unusable and other members can repair it, that includes the repair.
     ///
     /// # Errors
     /// Returns the first error encountered, after stopping everything that had already started.
     pub fn start(config: Config) -> Result<Self, StartError> {
+        Self::start_or_repair(&config, None)
+    }
+
+    /// Starts the member, and starts it again on a placeholder whenever damage stops it.
+    fn start_or_repair(config: &Config, mut unreadable: Option<Unreadable>) -> Result<Self, StartError> {
+        loop {
+            let error = match Self::start_once(config.clone(), unreadable.as_ref()) {
+                Ok(server) => return Ok(server),
+                Err(error) => error,
+            };
+            let is_placeholder_refused = unreadable.is_some() && !matches!(error, StartError::Damaged(_));
+            if is_placeholder_refused || error.unreadable().is_none() || !placeholder::is_repairable(config) {
+                return Err(error);
+            }
+
+            if unreadable.is_some() {
+                std::thread::sleep(RESTART_PAUSE);
+            }
+            unreadable = error.unreadable();
+        }
+    }
+
+    fn start_once(config: Config, unreadable: Option<&Unreadable>) -> Result<Self, StartError> {
         let mut settings = config.validate()?;
         log_settings(&settings);
         let auth_file = config.auth_file.as_deref().map(AuthFile::load).transpose()?;
@@ -91,7 +123,18 @@ impl Server {
         }
 
         let ports = bootstrap::Ports { peers: &peer_sockets, clients: &listeners };
-        let opened = store::open(&settings, ports, &mut certificates)?;
+        let opened = loop {
+            let opened = match unreadable {
+                Some(unreadable) => placeholder::open(&config, unreadable.clone()),
+                None => store::open(&settings, ports, &mut certificates),
+            };
+            match opened {
+                Ok(opened) => break opened,
+                Err(error) => {
+                    disk_wait::wait(error, &config, &listeners, certificates.client_acceptor.as_ref())?
+                }
+            }
+        };
         certificates.add_self_signed(&settings, &settings.config.data_dir)?;
         let client_acceptor = certificates.client_acceptor.clone();
         let peer_tls = certificates.peers.clone();
@@ -117,11 +160,28 @@ impl Server {
             runtimes.spawn(backups.run(server.node.clone()));
         }
 
-        let (for_metrics, for_clients) =
+        let (for_metrics, mut for_clients) =
             listeners.into_iter().partition(|listener: &Listener| listener.serves == Serves::Metrics);
         // Start these listeners before there is a leader, so that health checks can report its absence.
         server.accept(for_metrics, client_acceptor.as_ref())?;
-        server.announce(auth_file)?;
+        let announced = server.announce(auth_file);
+        loop {
+            match announced.recv_timeout(OUTAGE_POLL) {
+                Ok(Ok(())) => break,
+                Ok(Err(reason)) => {
+                    let unreadable = server.node.fatal_handler().unreadable();
+                    return Err(unreadable.map_or(StartError::Failed(reason), StartError::Damaged));
+                }
+                Err(RecvTimeoutError::Disconnected) => {
+                    return Err(StartError::Failed("first runtime ended".into()));
+                }
+                Err(RecvTimeoutError::Timeout) => {}
+            }
+            // This start may take until an operator acts. Its clients must be refused, or they would hang.
+            if server.node.status().out_of_service().is_some() {
+                server.accept(std::mem::take(&mut for_clients), client_acceptor.as_ref())?;
+            }
+        }
 
         // A removed member cannot catch up, so it would serve old keys, and accept old tokens.
         if !server.node.status().is_removed() {
@@ -135,7 +195,15 @@ impl Server {
 
     /// Starts the runtimes and the periodic tasks of a member. No clients are accepted yet.
     fn around(member: StartedMember) -> Result<Self, StartError> {
-        let StartedMember { threads, nodes, stopping, leaderless, hash_messages, scrub_messages } = member;
+        let StartedMember {
+            threads,
+            nodes,
+            stopping,
+            leaderless,
+            hash_messages,
+            scrub_messages,
+            repair_messages,
+        } = member;
         let node = nodes[0].clone();
         let monitor = Arc::downgrade(&node.budgets().memory);
         spawn_thread("memory", node.fatal_handler(), move || MemoryMonitor::run(&monitor), || {})
@@ -147,8 +215,10 @@ impl Server {
         runtimes.spawn(upkeep::watch_the_quota(node.clone()));
         runtimes.spawn(upkeep::compact_near_quota(node.clone()));
         runtimes.spawn(upkeep::watch_the_disk(node.clone()));
+        runtimes.spawn(upkeep::clear_space_alarms(node.clone()));
         runtimes.spawn(upkeep::check_for_corruption(node.clone(), hash_messages));
         runtimes.spawn(upkeep::scrub(node.clone(), scrub_messages));
+        runtimes.spawn(upkeep::repair(node.clone(), repair_messages));
         runtimes.spawn(upkeep::record_token_uses(node.clone()));
 
         Ok(Self {
@@ -217,8 +287,8 @@ impl Server {
         self.end();
     }
 
-    /// Waits for a leader, publishes name and client URLs to the cluster, and applies `auth_file`.
-    fn announce(&mut self, auth_file: Option<AuthFile>) -> Result<(), StartError> {
+    /// In the background, waits for a leader, publishes name and client URLs to the cluster, and applies `auth_file`.
+    fn announce(&self, auth_file: Option<AuthFile>) -> Receiver<Result<(), String>> {
         let runtimes = self.runtimes.as_ref().expect("not stopped yet");
         let (sender, receiver) = std::sync::mpsc::channel();
         let node = self.node.clone();
@@ -231,9 +301,7 @@ impl Server {
             // The starting thread waits for the result.
             let _ = sender.send(result);
         });
-
-        let result = receiver.recv().unwrap_or_else(|_| Err("first runtime ended".into()));
-        result.map_err(StartError::Failed)
+        receiver
     }
 
     /// Starts to serve on `listeners`, and records their addresses.
@@ -283,6 +351,10 @@ impl Server {
     /// Transfers leadership, ends the server, and then saves the last changes to the backups, if there are any.
     fn stop(&mut self) {
         let node = self.node.clone();
+        if let Some(unreadable) = node.fatal_handler().unreadable() {
+            node.damage().stopped_by(&unreadable);
+        }
+
         let last_backup = self.last_backup.take();
         let mut stop = || {
             self.hand_over();
@@ -336,13 +408,29 @@ pub fn run(config: Config, ready: impl FnOnce(&Server)) -> Result<(), RunError> 
     let mut signals =
         runtime.block_on(async { signals::StopSignals::listen() }).map_err(StartError::Thread)?;
 
-    let server = runtime.block_on(start_unless_signalled(config, &mut signals))?;
+    let mut server = runtime.block_on(start_unless_signalled(config.clone(), None, &mut signals))?;
     if server.node.status().accepts_clients() {
         ready(&server);
         signals::notify_systemd("READY=1");
     }
 
-    match runtime.block_on(signals.wait(server.failed(), server.removed())) {
+    let ended = loop {
+        let ended = runtime.block_on(signals.wait(server.failed(), server.removed()));
+        let (signals::Ended::Failed(_), Some(unreadable)) =
+            (&ended, server.node.fatal_handler().unreadable())
+        else {
+            break ended;
+        };
+
+        drop(server);
+        if !placeholder::is_repairable(&config) {
+            return Err(RunError::Failed(unreadable.cause));
+        }
+        server = runtime.block_on(start_unless_signalled(config.clone(), Some(unreadable), &mut signals))?;
+    };
+
+    signals::notify_systemd("STOPPING=1");
+    match ended {
         signals::Ended::Removed => {
             std::thread::sleep(REMOVAL_GRACE);
             tracing::warn!(
@@ -376,13 +464,14 @@ pub fn run(config: Config, ready: impl FnOnce(&Server)) -> Result<(), RunError> 
 /// Starts a server on another thread. If a signal arrives first, it ends the process.
 async fn start_unless_signalled(
     config: Config,
+    unreadable: Option<Unreadable>,
     signals: &mut signals::StopSignals,
 ) -> Result<Server, RunError> {
     let (sender, started) = tokio::sync::oneshot::channel();
     std::thread::Builder::new()
         .name("start".into())
         // The send fails only if the process is about to end.
-        .spawn(move || drop(sender.send(Server::start(config))))
+        .spawn(move || drop(sender.send(Server::start_or_repair(&config, unreadable))))
         .map_err(StartError::Thread)?;
 
     tokio::select! {
@@ -479,6 +568,9 @@ async fn removed(node: &NodeHandle) {
 /// # Errors
 /// The initial corruption check is enabled and found this member corrupt, or `auth_file` is refused.
 async fn announce(node: &NodeHandle, auth_file: Option<AuthFile>) -> Result<(), String> {
+    if node.damage().placeholder().is_some() {
+        repaired(node).await;
+    }
     let settings = node.settings();
     if settings.initial_corrupt_check {
         check_state(node).await?;
@@ -508,6 +600,7 @@ async fn announce(node: &NodeHandle, auth_file: Option<AuthFile>) -> Result<(), 
         propose_until_done(node, version, "set the cluster version").await;
     }
     if let Some(auth_file) = auth_file {
+        repaired(node).await;
         auth_file.apply(node).await?;
     }
     Ok(())
@@ -547,10 +640,15 @@ async fn check_state(node: &NodeHandle) -> Result<(), String> {
     }
 
     tracing::warn!("found data inconsistency with peers; waiting for the leader's state");
-    while status.corrupt() {
-        tokio::time::sleep(PAUSE).await;
-    }
+    repaired(node).await;
     Ok(())
+}
+
+/// Waits while this member's state is corrupt.
+async fn repaired(node: &NodeHandle) {
+    while node.status().corrupt() {
+        tokio::time::sleep(OUTAGE_POLL).await;
+    }
 }
 
 /// Proposes a command until it succeeds. Gives up only if it needs a finalized upgrade. `what` names the action in
@@ -562,7 +660,9 @@ async fn propose_until_done(node: &NodeHandle, command: Command, what: &str) {
             tracing::warn!("cannot {what}: finalize the upgrade, then restart this member");
             return;
         }
-        tracing::warn!(?error, "cannot {what}, retrying");
+        if error != Error::OutOfService.into() {
+            tracing::warn!(?error, "cannot {what}, retrying");
+        }
         tokio::time::sleep(PAUSE).await;
     }
 }

@@ -65,20 +65,17 @@ impl StopSignals {
         }
     }
 
-    /// Waits for a signal, the server's failure, or the member's removal. Then reports to systemd that the server is
-    /// stopping.
+    /// Waits for a signal, the server's failure, or the member's removal.
     pub async fn wait(
         &mut self,
         failed: impl Future<Output = String>,
         removed: impl Future<Output = ()>,
     ) -> Ended {
-        let ended = tokio::select! {
+        tokio::select! {
             signal = self.next() => Ended::Signal(signal),
             reason = failed => Ended::Failed(reason),
             () = removed => Ended::Removed,
-        };
-        notify_systemd("STOPPING=1");
-        ended
+        }
     }
 }
 

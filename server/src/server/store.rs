@@ -16,7 +16,7 @@ use folkmoot_storage::{
 
 use super::bootstrap::{self, Ports};
 use crate::config::identity::NewCluster;
-use crate::config::{ClusterState, Settings};
+use crate::config::{ClusterState, Config, Settings};
 use crate::member::peer::{self, Admission, KnownDisks};
 use crate::member::{Certificates, OpenedStore, StartError};
 
@@ -114,13 +114,8 @@ pub fn open(
         None => DataDir::open(&config.data_dir, config.wal_dir.as_deref())?,
     };
 
-    let options = StoreOptions {
-        kind: config.storage_engine,
-        engine: EngineOptions::for_machine(config.block_cache_bytes),
-        kept_entries: limits::tail_entries_for_lagging(config.kept_entries()) as u64,
-        direct_io: !config.unsafe_no_fsync,
-    };
-    let checked = CheckedStore::read(dir, options)?;
+    super::placeholder::check_log_is_trusted(&dir)?;
+    let checked = CheckedStore::read(dir, store_options(config))?;
     let identity = checked.dir().identity();
     let applied = checked.applied().clone();
     let tls = &certificates.peers;
@@ -170,7 +165,18 @@ pub fn open(
         disks,
         is_forced: forced.is_some(),
         has_bootstrapped,
+        placeholder: None,
     })
+}
+
+/// Returns the options with which a server opens its store.
+pub fn store_options(config: &Config) -> StoreOptions {
+    StoreOptions {
+        kind: config.storage_engine,
+        engine: EngineOptions::for_machine(config.block_cache_bytes),
+        kept_entries: limits::tail_entries_for_lagging(config.kept_entries()) as u64,
+        direct_io: !config.unsafe_no_fsync,
+    }
 }
 
 /// Queries the peers again for a member that stopped before it received the member table.
@@ -184,7 +190,7 @@ fn resume_join(settings: &Settings, identity: DirIdentity, tls: &PeerTls) -> Res
 
 /// Returns the next generation. It increases at every startup, so that replies meant for an earlier process can be
 /// recognized.
-fn next_generation(dir: &DataDir) -> Result<u64, StartError> {
+pub fn next_generation(dir: &DataDir) -> Result<u64, StartError> {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     Ok(dir.next_generation(u64::try_from(since.as_nanos()).unwrap_or(u64::MAX))?)
 }

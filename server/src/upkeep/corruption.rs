@@ -15,6 +15,7 @@ use folkmoot_core::error::{Error, Failure};
 use folkmoot_core::mvcc::{HashKv, Reader};
 use folkmoot_core::node::Input;
 use folkmoot_core::types::MemberId;
+use folkmoot_storage::DamagedPart;
 use tokio::sync::mpsc::Receiver;
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -35,11 +36,12 @@ pub async fn check_for_corruption(node: NodeHandle, mut messages: Receiver<(Memb
     let mut periodic = Box::pin(sleep(config.corrupt_check_time));
     let mut after_compaction = Box::pin(sleep(config.compact_hash_check_time));
     let mut compacted = node.reader().compact_revision();
+    let mut hashed_epoch = None;
 
     loop {
         tokio::select! {
             message = messages.recv() => match message {
-                Some((from, message)) => respond(&node, from, message).await,
+                Some((from, message)) => respond(&node, from, message, &mut hashed_epoch).await,
                 // The channel closes when the member stops.
                 None => return,
             },
@@ -59,9 +61,16 @@ pub async fn check_for_corruption(node: NodeHandle, mut messages: Receiver<(Memb
 }
 
 /// Handles a message from the leader. A member that lags far behind, or has compacted the revision, does not reply.
-async fn respond(node: &NodeHandle, leader: MemberId, HashMessage { check, step }: HashMessage) {
+/// `hashed_epoch` identifies the database of the last reply.
+async fn respond(
+    node: &NodeHandle,
+    leader: MemberId,
+    HashMessage { check, step }: HashMessage,
+    hashed_epoch: &mut Option<u64>,
+) {
     match step {
         Step::Request { revision } => {
+            *hashed_epoch = Some(node.reader().epoch());
             // Waiting for a read index ensures that this member has applied the revision, and every compaction that the
             // leader had applied.
             if node.read_index().await.is_ok()
@@ -71,6 +80,8 @@ async fn respond(node: &NodeHandle, leader: MemberId, HashMessage { check, step 
                     .send(node.peers(), leader);
             }
         }
+        // A repair has replaced the database that the verdict is about.
+        Step::Corrupt if *hashed_epoch != Some(node.reader().epoch()) => {}
         Step::Corrupt => node.notify_core(Input::StoredKeysDiffer),
         // The check that awaited this reply has ended.
         Step::Reply { .. } => {}
@@ -173,7 +184,7 @@ pub async fn hash_all(node: &NodeHandle) -> Result<(u32, i64), CallError> {
     let start = Instant::now();
     let hash = read_whole_store(node, Reader::hash_all).await;
     node.counters().engine.hashes.observe(start.elapsed());
-    Ok((hash.map_err(hash_failed)?, revision))
+    Ok((hash.map_err(|failure| hash_failed(node, failure))?, revision))
 }
 
 /// Returns the checksum of the history up to a revision. It covers this member's local state, which may lag behind the
@@ -182,13 +193,14 @@ pub async fn hash_kv(node: &NodeHandle, revision: i64) -> Result<HashKv, CallErr
     let start = Instant::now();
     let hash = read_whole_store(node, move |reader| reader.hash_kv(revision)).await;
     node.counters().engine.revision_hashes.observe(start.elapsed());
-    hash.map_err(hash_failed)
+    hash.map_err(|failure| hash_failed(node, failure))
 }
 
 /// Converts the failure of a hash. A check reads all members at once, so it would end the quorum if it stopped them.
-fn hash_failed(failure: Failure) -> CallError {
+fn hash_failed(node: &NodeHandle, failure: Failure) -> CallError {
     match failure {
         Failure::Request(error) => error.into(),
+        Failure::Fatal(fatal) if DamagedPart::of(&fatal).is_some() => node.failed(fatal.into()),
         Failure::Fatal(fatal) => {
             tracing::error!(error = %fatal, "cannot hash the database, it may be damaged");
             Error::Corrupt.into()

@@ -83,7 +83,7 @@ pub async fn watch_the_quota(node: NodeHandle) {
 
         match node.storage().measure().await {
             Ok(()) => {}
-            // The next check retries. Meanwhile `watch_the_disk` has raised the alarm.
+            // The next check retries.
             Err(Error::DiskFull) => continue,
             // The server is stopping.
             Err(_) => return,

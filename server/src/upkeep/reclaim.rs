@@ -2,6 +2,8 @@
 //!
 //! Each member does this for its own quota and engine. It keeps nothing on disk, so a restart only repeats a round. The
 //! store counts as full only on evidence: after a defragmentation, and without the history that is left.
+//!
+//! The quota is lowered to what a majority of the voters has room for, so a minority's disks never cost history.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -67,6 +69,24 @@ impl Thresholds {
     }
 }
 
+/// Returns the quota for a volume, which leaves room for a snapshot beside the database.
+///
+/// Live data may outgrow that. History then gets half of the remaining room, and the engine needs the other half while
+/// it rewrites its files.
+fn volume_quota_bytes(engine: EngineKind, capacity_bytes: u64, live_bytes: u64) -> u64 {
+    // The B-tree also needs room to unpack the snapshot. The memory engine's capacity already leaves that free.
+    let copies = if engine == EngineKind::Btree { 3 } else { 2 };
+    let share_bytes = capacity_bytes / copies;
+    // With less room for history, the member would do little else than rewrite its database.
+    let history_bytes_min = share_bytes / 8;
+    if live_bytes <= share_bytes - history_bytes_min {
+        return share_bytes;
+    }
+
+    let room_bytes = capacity_bytes.saturating_sub(live_bytes);
+    capacity_bytes - room_bytes / 2
+}
+
 /// The size of the database, and the rows in it.
 struct Measurement {
     size_bytes: u64,
@@ -103,7 +123,7 @@ impl Measurement {
 /// Runs until the server stops. Returns at once if `--compact-near-quota` is off.
 pub async fn compact_near_quota(node: NodeHandle) {
     let Some(space) = node.space() else { return };
-    let thresholds = Thresholds { quota_bytes: space.quota_bytes, live_bytes: 0 };
+    let thresholds = Thresholds { quota_bytes: space.quota_bytes(), live_bytes: 0 };
     let reclaimer = Reclaimer { node: &node, space, thresholds, reclaimed_revision: 0, other_bytes: 0 };
     tokio::join!(
         repeat(OWNERS_INTERVAL, || space.update_owners(&node)),
@@ -185,23 +205,40 @@ impl Reclaimer<'_> {
     fn is_due(&mut self) -> bool {
         let size_bytes = self.node.database_bytes();
         self.thresholds.live_bytes = self.thresholds.live_bytes.min(size_bytes);
+        self.fit_quota();
         if size_bytes < self.thresholds.full_bytes() {
             self.space.set_full(false);
         }
         self.space.is_full() || size_bytes >= self.thresholds.start_bytes()
     }
 
+    /// Lowers the quota to fit the volumes of a majority.
+    fn fit_quota(&mut self) {
+        let configured_bytes = self.node.settings().quota_bytes.unwrap_or(u64::MAX);
+        let capacity_bytes = self.node.status().space().capacity_bytes;
+        let engine = self.node.engine().current().kind();
+        let volume_bytes = capacity_bytes
+            .map_or(u64::MAX, |bytes| volume_quota_bytes(engine, bytes, self.thresholds.live_bytes));
+        self.space.set_quota(configured_bytes.min(volume_bytes));
+        self.thresholds.quota_bytes = self.space.quota_bytes();
+    }
+
     /// Compacts the oldest history and reclaims its space, if that gains enough. Then updates the estimate of the live
     /// data, and decides whether the store is full.
     async fn round(&mut self) -> Result<(), Status> {
+        // A member that is out of service can't compact, but the space of an earlier compaction may bring it back.
+        if self.node.status().out_of_service().is_some() {
+            let can_reclaim = self.is_unreclaimed() && !self.node.status().corrupt();
+            return if can_reclaim { self.reclaim().await } else { Ok(()) };
+        }
+
         // A member that lags or replays its log may not have seen the last compaction.
         self.node.read_index().await?;
 
         // First reclaim the space of the last compaction, which may be enough. At the quota, writes wait, and there is
         // no time to try that out.
-        let is_unreclaimed = self.node.reader().compact_revision() > self.reclaimed_revision;
-        let is_urgent = self.node.database_bytes() >= self.space.quota_bytes && !self.space.is_full();
-        if is_unreclaimed && !is_urgent {
+        let is_urgent = self.node.database_bytes() >= self.space.quota_bytes() && !self.space.is_full();
+        if self.is_unreclaimed() && !is_urgent {
             self.reclaim().await?;
             if !self.is_due() {
                 return Ok(());
@@ -209,8 +246,15 @@ impl Reclaimer<'_> {
         }
 
         let before = self.measure().await?;
+        // On a small volume, more live data than was known raises the quota. After a start, none is known.
+        let quota_bytes = self.space.quota_bytes();
+        self.thresholds.live_bytes = before.live_bytes() + self.other_bytes;
+        if !self.is_due() && self.space.quota_bytes() > quota_bytes {
+            return Ok(());
+        }
+
         // At the quota, even a round with little gain must run: only its result can show that the store is full.
-        let needs_evidence = before.size_bytes >= self.space.quota_bytes && !self.space.is_full();
+        let needs_evidence = before.size_bytes >= self.space.quota_bytes() && !self.space.is_full();
         let gain_bytes = before.size_bytes - before.least_live_bytes();
         if gain_bytes < self.thresholds.gain_bytes_min() && !needs_evidence {
             self.thresholds.live_bytes = before.size_bytes;
@@ -228,8 +272,13 @@ impl Reclaimer<'_> {
         self.thresholds.live_bytes = after.size_bytes.saturating_sub(after.history_bytes());
         // The least live size includes data that the survey of rows omits, such as leases and users.
         self.other_bytes = after.least_live_bytes().saturating_sub(after.live_bytes());
+        self.fit_quota();
         self.space.set_full(is_conclusive && after.least_live_bytes() >= self.thresholds.full_bytes());
         Ok(())
+    }
+
+    fn is_unreclaimed(&self) -> bool {
+        self.node.reader().compact_revision() > self.reclaimed_revision
     }
 
     fn has_views(&self) -> bool {
@@ -265,9 +314,11 @@ impl Reclaimer<'_> {
         tracing::warn!(
             revision,
             "db-size-bytes" = measured.size_bytes,
+            "quota-bytes" = self.thresholds.quota_bytes,
             "history-bytes" = measured.history_bytes(),
             "heaviest-writer" = self.space.heaviest_writer().map(describe),
-            "database is near its quota, compacted the oldest history; to keep more, raise --quota-backend-bytes"
+            "database is near its quota, compacted the oldest history; to keep more, raise --quota-backend-bytes \
+             or enlarge the volumes"
         );
         Ok(())
     }
@@ -286,8 +337,11 @@ impl Reclaimer<'_> {
         let mut revision = self.garbage_collected().await?;
 
         let kind = node.engine().current().kind();
+        let has_space = node.engine().current().has_space_to_flush().unwrap_or(false);
         match kind {
             EngineKind::Memory => node.storage().measure().await.map_err(status)?,
+            // After a failed flush, RocksDB would reject deletions too.
+            EngineKind::RocksDb if !has_space => return Err(status(Error::DiskFull)),
             EngineKind::RocksDb => defragment(node).await?,
             // This engine takes no rows meanwhile, and a quorum must be able to.
             EngineKind::Btree => {
@@ -323,7 +377,7 @@ pub async fn defragment(node: &NodeHandle) -> Result<(), Status> {
 
     let metrics = &node.counters().engine;
     let start = Instant::now();
-    let _running = metrics.defragmenting.enter();
+    let running = metrics.defragmenting.enter();
     let rewrite = in_background(WorkLength::Long, move || {
         // Hold the guard until the engine finishes, even if the call is cancelled first.
         let result = engine.compact_all();
@@ -331,11 +385,13 @@ pub async fn defragment(node: &NodeHandle) -> Result<(), Status> {
         result
     });
     if let Err(error) = rewrite.await {
+        node.damage().check(&error);
         tracing::warn!(%error, "failed to defragment");
         // Clients would retry the code `Internal` until their timeout, and hide the reason.
         return Err(Status::aborted(format!("folkmoot: defragmentation failed: {error}")));
     }
     metrics.defragmentations.observe(start.elapsed());
+    drop(running);
 
     settle_disk(node).await;
     // Measure now, so that the next write's quota check uses the new size. A full disk prevents the measurement.
@@ -352,6 +408,20 @@ mod tests {
     use super::*;
 
     proptest! {
+        #[test]
+        fn only_live_data_takes_the_room_for_a_snapshot(
+            capacity_bytes in 1u64 << 20..1 << 40,
+            live_percent in 0..=95u64,
+            (engine, copies) in prop::sample::select(vec![(EngineKind::RocksDb, 2), (EngineKind::Btree, 3)]),
+        ) {
+            let live_bytes = capacity_bytes / 100 * live_percent;
+            let quota_bytes = volume_quota_bytes(engine, capacity_bytes, live_bytes);
+            let thresholds = Thresholds { quota_bytes, live_bytes };
+
+            prop_assert!(live_bytes < thresholds.full_bytes());
+            prop_assert!(copies * quota_bytes <= capacity_bytes || copies * live_percent > 87);
+        }
+
         #[test]
         fn a_round_begins_near_the_quota_and_ends_well_below_the_next(
             quota_bytes in 1u64 << 20..1 << 40,

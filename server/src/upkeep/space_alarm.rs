@@ -1,7 +1,9 @@
 //! The beginning and the end of a member's `NOSPACE` alarm.
 //!
-//! As in etcd, an operator disarms the alarm. Two cases need no operator. Each alarm ends with its member. A *disk alarm*
-//! ends when its member has space again: that is an alarm for a low disk, or with `--compact-near-quota` for the quota.
+//! As in etcd, an operator disarms the alarm. Two cases need no operator. Each alarm ends with its member. With
+//! `--compact-near-quota`, it also ends when its member is below the quota again. A full disk raises no alarm.
+
+use std::time::Duration;
 
 use folkmoot_core::auth::Caller;
 use folkmoot_core::cluster::{Alarm, AlarmKind};
@@ -10,6 +12,8 @@ use folkmoot_storage::Marker;
 
 use crate::member::NodeHandle;
 use crate::wire::CallError;
+
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 fn own_alarm(node: &NodeHandle) -> Alarm {
     Alarm { member: node.member_id(), kind: AlarmKind::NoSpace }
@@ -25,43 +29,48 @@ pub async fn raise_space_alarm(node: &NodeHandle) -> Result<(), CallError> {
         return Ok(());
     }
 
-    let is_disk_low = node.status().disk_low();
-    if is_disk_low || node.space().is_some() {
-        // With a low disk or `--compact-near-quota`, this member clears the alarm itself once it has space.
-        let is_disk_alarm = true;
-        record_disk_alarm(node, is_disk_alarm).await;
+    if node.space().is_some() {
+        record_quota_alarm(node, true).await;
     }
 
     node.propose(&Caller::Member, codec::cluster::activate(alarm)).await?;
     tracing::warn!(
         "db-size-bytes" = node.status().engine_total_bytes(),
-        "disk-low" = is_disk_low,
-        "database has reached --quota-backend-bytes or the disk is nearly full, all members reject writes; \
+        "database has reached --quota-backend-bytes, all members reject writes; \
          free some space, then disarm the NOSPACE alarm"
     );
     Ok(())
 }
 
-/// Restores whether the last process of this member has left a disk alarm behind.
-pub(super) fn load_disk_alarm(node: &NodeHandle) {
-    node.status().swap_disk_alarm(node.data_dir().has_marker(Marker::DiskAlarm));
+/// Clears the alarms that need no operator; never returns.
+pub async fn clear_space_alarms(node: NodeHandle) {
+    node.status().swap_quota_alarm(node.data_dir().has_marker(Marker::QuotaAlarm));
+    loop {
+        tokio::time::sleep(CHECK_INTERVAL).await;
+        clear_alarms_of_removed_members(&node).await;
+
+        if node.status().has_quota_alarm()
+            && is_within_quota(&node)
+            && node.propose(&Caller::Member, codec::cluster::deactivate(own_alarm(&node))).await.is_ok()
+        {
+            record_quota_alarm(&node, false).await;
+        }
+    }
 }
 
-/// Clears this member's alarm if it is a disk alarm. Call it again later, because it fails without a leader.
-pub(super) async fn clear_disk_alarm(node: &NodeHandle) {
-    if !node.status().has_disk_alarm() {
-        return;
-    }
-    if node.propose(&Caller::Member, codec::cluster::deactivate(own_alarm(node))).await.is_ok() {
-        let is_disk_alarm = false;
-        record_disk_alarm(node, is_disk_alarm).await;
+/// Returns whether the quota permits writes. With `--compact-near-quota`, history that can be reclaimed does not count.
+fn is_within_quota(node: &NodeHandle) -> bool {
+    let size_bytes = node.status().engine_total_bytes();
+    match node.space() {
+        Some(space) => !space.is_full(),
+        None => node.settings().quota_bytes.is_none_or(|quota| size_bytes < quota),
     }
 }
 
 /// On the leader, clears the alarms of removed members. Call it again later, because it can fail.
 ///
 /// No space is at risk: a remaining member that lacks some raises an alarm of its own.
-pub(super) async fn clear_alarms_of_removed_members(node: &NodeHandle) {
+async fn clear_alarms_of_removed_members(node: &NodeHandle) {
     if node.status().leader() != Some(node.member_id()) {
         return;
     }
@@ -74,15 +83,15 @@ pub(super) async fn clear_alarms_of_removed_members(node: &NodeHandle) {
     }
 }
 
-/// Records, also for the next start, whether this member must clear its alarm once the disk has space.
-async fn record_disk_alarm(node: &NodeHandle, is_disk_alarm: bool) {
+/// Records, also for the next start, whether this member must clear its alarm once it is below the quota.
+async fn record_quota_alarm(node: &NodeHandle, is_raised: bool) {
     // The marker file needs a write only if the value changes.
-    if node.status().swap_disk_alarm(is_disk_alarm) == is_disk_alarm {
+    if node.status().swap_quota_alarm(is_raised) == is_raised {
         return;
     }
 
     let node = node.clone();
-    let write = move || node.data_dir().set_marker(Marker::DiskAlarm, is_disk_alarm);
+    let write = move || node.data_dir().set_marker(Marker::QuotaAlarm, is_raised);
     if let Ok(Err(error)) = tokio::task::spawn_blocking(write).await {
         tracing::warn!(%error, "cannot record the cause of the NOSPACE alarm; after a restart, disarm it by hand");
     }

@@ -51,8 +51,8 @@ impl ServiceName {
         method.map_or(Self::Unknown, |method| method.service())
     }
 
-    /// Returns whether a corrupt member still offers the service, so that an operator can diagnose and repair it.
-    pub fn is_served_when_corrupt(self) -> bool {
+    /// Returns whether a member still offers the service while it is out of service, for diagnosis and repair.
+    pub fn is_for_operators(self) -> bool {
         matches!(self, Self::Maintenance | Self::Cluster | Self::Health | Self::Activity)
     }
 }

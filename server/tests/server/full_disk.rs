@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::cluster::support::Cluster;
+use crate::cluster::support::{Cluster, eventually, http_get, vitals};
 use crate::common::{TestServer, assert_status, bytes, get, put, put_request};
 use folkmoot_harness::SmallDisk;
 use folkmoot_proto::etcdserverpb as pb;
@@ -11,6 +11,7 @@ use rand::prelude::*;
 use tonic::Code;
 
 const DISK_BYTES: u64 = 1 << 30;
+const SMALL_DISK_BYTES: u64 = 128 << 20;
 
 /// Returns random text. With a value that compresses well, the disk would fill only while the engine lags.
 fn large_value() -> String {
@@ -21,7 +22,10 @@ fn large_value() -> String {
 async fn members_whose_disks_fill_together_keep_serving_reads_and_deletes() {
     let Some(disk) = SmallDisk::mount(DISK_BYTES) else { return };
     let path = disk.path().to_owned();
-    let cluster = Cluster::start_with(3, |at, config| config.data_dir = path.join(format!("member-{at}")));
+    let cluster = Cluster::start_with(3, |at, config| {
+        config.data_dir = path.join(format!("member-{at}"));
+        config.compact_near_quota = Some(false);
+    });
     let value = large_value();
     let mut kv = cluster.kv(0).await;
     for at in 0..4 {
@@ -32,10 +36,17 @@ async fn members_whose_disks_fill_together_keep_serving_reads_and_deletes() {
     let refused = loop {
         match kv.put(put_request(&format!("fill/{count}"), &value)).await {
             Ok(_) => count += 1,
+            // The first member to notice is out of service until a second one does.
+            Err(status) if status.code() == Code::Unavailable => {}
             Err(status) => break status,
         }
     };
     assert_status::<()>(Err(refused), Code::ResourceExhausted, "etcdserver: mvcc: database space exceeded");
+    // The members have freed some of their logs, which must not end the shortage.
+    disk.fill("more", 64 << 20);
+    for at in 0..3 {
+        until_put_returns(&mut cluster.kv(at).await, Code::ResourceExhausted).await;
+    }
     for at in 0..3 {
         let mut kv = cluster.kv(at).await;
         assert!(get(&mut kv, "fill/0").await.is_some());
@@ -45,12 +56,121 @@ async fn members_whose_disks_fill_together_keep_serving_reads_and_deletes() {
     }
 }
 
-/// Waits until the member's own alarm is active, or until it is not.
-async fn until_alarm(server: &TestServer, is_active: bool) {
-    let mut maintenance = server.maintenance().await;
-    let list = pb::AlarmRequest::default();
-    while maintenance.alarm(list).await.unwrap().into_inner().alarms.is_empty() == is_active {
-        tokio::time::sleep(Duration::from_millis(10)).await;
+/// Repeats a small put until it ends with this code.
+async fn until_put_returns(kv: &mut pb::kv_client::KvClient<tonic::transport::Channel>, code: Code) {
+    eventually(&format!("a put that returns {code:?}"), async || {
+        let result = kv.put(put_request("probe", "1")).await;
+        (result.map_or_else(|status| status.code(), |_| Code::Ok) == code).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_leader_with_a_full_disk_sends_its_clients_away_and_returns_by_itself() {
+    let Some(data_disk) = SmallDisk::mount(SMALL_DISK_BYTES) else { return };
+    let Some(log_disk) = SmallDisk::mount(SMALL_DISK_BYTES) else { return };
+    let cluster = Cluster::start_with(3, |at, config| {
+        if at == 0 {
+            config.data_dir = data_disk.path().join("member");
+            config.wal_dir = Some(log_disk.path().join("wal"));
+        }
+    });
+    let first_revision = cluster.put(0, "a", "first").await;
+    let value = large_value();
+
+    for disk in [&log_disk, &data_disk] {
+        eventually("a transfer", async || {
+            cluster.move_leader(cluster.leader().await, cluster.id(0)).await.ok()
+        })
+        .await;
+        let no_requests = futures_util::stream::pending::<pb::WatchRequest>();
+        let mut watch = cluster.watch(0).await.watch(no_requests).await.unwrap().into_inner();
+
+        let others = disk.fill("others", 0);
+        for _ in 0..8 {
+            cluster.put(1, "a", &value).await;
+        }
+
+        assert_eq!(watch.message().await.unwrap_err().code(), Code::Unavailable);
+        let refusal = cluster.read(0, "a", true).await.unwrap_err();
+        assert!(refusal.message().contains("its disk is full"), "{refusal}");
+        eventually("a new leader", async || (cluster.leader().await != 0).then_some(())).await;
+        cluster.put(2, "a", "missed").await;
+
+        std::fs::remove_file(others).unwrap();
+        until_put_returns(&mut cluster.kv(0).await, Code::Ok).await;
+        assert_eq!(cluster.get(0, "a").await.unwrap(), "missed");
+    }
+
+    let oldest = pb::RangeRequest { key: bytes("a"), revision: first_revision, ..Default::default() };
+    cluster.kv(1).await.range(oldest).await.expect("no history is lost");
+}
+
+#[tokio::test]
+async fn a_member_says_how_much_space_a_snapshot_needs_and_catches_up_once_it_has_that() {
+    const VOLUME_BYTES: u64 = 64 << 20;
+    const ABOVE_RESERVE_BYTES: u64 = 12 << 20;
+    let Some(disk) = SmallDisk::mount(VOLUME_BYTES) else { return };
+    let cluster = Cluster::start_with(3, |at, config| {
+        config.snapshot_catchup_entries = 2;
+        if at == 0 {
+            config.data_dir = disk.path().join("member");
+        }
+    });
+    cluster.put(0, "a", "first").await;
+
+    let most = disk.fill("most", ABOVE_RESERVE_BYTES);
+    let rest = disk.fill("rest", 0);
+    eventually("the outage", async || cluster.read(0, "a", true).await.err()).await;
+    eventually("another leader", async || (cluster.leader().await != 0).then_some(())).await;
+    let value = large_value();
+    for at in 0..24 {
+        cluster.put(1, &format!("fill/{at}"), &value).await;
+    }
+    let mut kv = cluster.kv(1).await;
+    for _ in 0..200 {
+        put(&mut kv, "a", "missed").await;
+    }
+
+    std::fs::remove_file(rest).unwrap();
+    let refused = eventually("a refusal", async || vitals(&cluster, 0).await.refused_snapshots.pop()).await;
+    assert!((refused.free_bytes..VOLUME_BYTES).contains(&refused.needed_bytes), "{refused:?}");
+    let ready = http_get(&cluster, 0, "/readyz").await;
+    assert!(ready.contains("no disk space for a snapshot"), "{ready}");
+
+    std::fs::remove_file(most).unwrap();
+    until_put_returns(&mut cluster.kv(0).await, Code::Ok).await;
+    assert_eq!(cluster.get(0, "a").await.unwrap(), "missed");
+    assert_eq!(vitals(&cluster, 0).await.refused_snapshots, []);
+
+    disk.fill("again", ABOVE_RESERVE_BYTES);
+    eventually("a warning", async || (vitals(&cluster, 0).await.snapshot_shortfall_bytes > 0).then_some(()))
+        .await;
+}
+
+#[tokio::test]
+async fn history_never_fills_the_volume_whatever_the_quota() {
+    const VOLUME_BYTES: u64 = 64 << 20;
+    let mut value = vec![0; 200_000];
+    StdRng::seed_from_u64(1).fill(&mut value[..]);
+    let request = pb::PutRequest { value: value.into(), ..put_request("a", "") };
+
+    for (engine, quota) in [(EngineKind::RocksDb, 0), (EngineKind::Btree, -1), (EngineKind::Memory, 1 << 40)]
+    {
+        let Some(disk) = SmallDisk::mount(VOLUME_BYTES) else { return };
+        let server = TestServer::start_with(|config| {
+            config.data_dir = disk.path().join("member");
+            config.storage_engine = Some(engine);
+            config.quota_backend_bytes = quota;
+        });
+
+        let mut kv = server.kv().await;
+        for count in 0..VOLUME_BYTES / request.value.len() as u64 {
+            // On a busy machine, a put can wait too long for its space.
+            while let Err(status) = kv.put(request.clone()).await {
+                assert_eq!(status.message(), "etcdserver: too many requests", "{engine:?} {count}");
+            }
+        }
     }
 }
 
@@ -67,8 +187,7 @@ async fn a_disk_that_is_full_for_a_moment_needs_no_operator_whenever_the_member_
     let mut server = TestServer::start_with(|config| config.data_dir = disk.path().join("member"));
     for restart in [Restart::Never, Restart::WhileFull, Restart::AroundTheCleanup] {
         let others = disk.fill("others", 64 << 20);
-        until_alarm(&server, true).await;
-        server.kv().await.put(put_request("a", "1")).await.unwrap_err();
+        until_put_returns(&mut server.kv().await, Code::ResourceExhausted).await;
 
         match restart {
             Restart::Never => {}
@@ -80,44 +199,17 @@ async fn a_disk_that_is_full_for_a_moment_needs_no_operator_whenever_the_member_
             server.start_again();
         }
 
-        until_alarm(&server, false).await;
-        put(&mut server.kv().await, "a", "2").await;
+        until_put_returns(&mut server.kv().await, Code::Ok).await;
     }
-}
-
-#[tokio::test]
-async fn a_disk_alarm_that_follows_a_disarmed_alarm_clears_itself() {
-    const ACTIVATE: i32 = 1;
-    const DEACTIVATE: i32 = 2;
-    const NO_SPACE: i32 = 1;
-
-    let Some(disk) = SmallDisk::mount(DISK_BYTES) else { return };
-    let server = TestServer::start_with(|config| config.data_dir = disk.path().join("member"));
-    let member_id = server.server.as_ref().unwrap().member_id();
-    let request = |action| pb::AlarmRequest { action, member_id, alarm: NO_SPACE };
-    let mut maintenance = server.maintenance().await;
-    maintenance.alarm(request(ACTIVATE)).await.unwrap();
-
-    // A member with a low disk checks the space before the key, so the error shows that it has detected the shortage.
-    let others = disk.fill("others", 64 << 20);
-    let mut kv = server.kv().await;
-    while kv.put(put_request("", "1")).await.unwrap_err().code() != Code::ResourceExhausted {
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
-    maintenance.alarm(request(DEACTIVATE)).await.unwrap();
-    // This request races with the periodic check to raise the alarm again.
-    kv.put(put_request("a", "1")).await.unwrap_err();
-    until_alarm(&server, true).await;
-
-    std::fs::remove_file(others).unwrap();
-    until_alarm(&server, false).await;
-    put(&mut kv, "a", "2").await;
 }
 
 #[tokio::test]
 async fn a_full_disk_stops_only_puts_and_they_resume_without_a_restart() {
     let Some(disk) = SmallDisk::mount(DISK_BYTES) else { return };
-    let mut server = TestServer::start_with(|config| config.data_dir = disk.path().join("member"));
+    let mut server = TestServer::start_with(|config| {
+        config.data_dir = disk.path().join("member");
+        config.compact_near_quota = Some(false);
+    });
     let mut kv = server.kv().await;
     put(&mut kv, "first", "1").await;
     let others = disk.fill("others", 300 << 20);
@@ -162,14 +254,7 @@ async fn a_full_disk_stops_only_puts_and_they_resume_without_a_restart() {
     for path in [others, more] {
         std::fs::remove_file(path).unwrap();
     }
-    let mut maintenance = server.maintenance().await;
-    let member_id = server.server.as_ref().unwrap().member_id();
-    // Repeated until the member has detected the free space.
-    while kv.put(put_request("last", "1")).await.is_err() {
-        let off = pb::AlarmRequest { action: 2, member_id, alarm: 1 };
-        maintenance.alarm(off).await.unwrap();
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
+    until_put_returns(&mut kv, Code::Ok).await;
     // This fails until the engine has written the rows that were held up by the full disk. The compaction revision
     // takes effect immediately, so a retry only waits for the compacted rows to be removed.
     let last = pb::CompactionRequest { revision: revision + 1, physical: true };
@@ -185,10 +270,10 @@ async fn a_full_disk_stops_only_puts_and_they_resume_without_a_restart() {
 /// Fills a disk with values that cannot be compressed, and follows "Free space" in `docs/operations.md`. Two of three
 /// values are deleted, spread over the whole database. The rest is larger than the free space.
 async fn the_documented_steps_restore_writes(engine: EngineKind) {
-    const BYTES: u64 = 128 << 20;
-    let Some(disk) = SmallDisk::mount(BYTES) else { return };
+    let Some(disk) = SmallDisk::mount(SMALL_DISK_BYTES) else { return };
     let mut server = TestServer::start_with(|config| {
         (config.data_dir, config.storage_engine) = (disk.path().join("member"), Some(engine));
+        config.compact_near_quota = Some(false);
     });
     let mut kv = server.kv().await;
     let mut maintenance = server.maintenance().await;
@@ -203,7 +288,7 @@ async fn the_documented_steps_restore_writes(engine: EngineKind) {
         }
     };
     assert_eq!(refused.code(), Code::ResourceExhausted, "{refused}");
-    assert!(count * value.len() as u64 > BYTES / 4, "the alarm came after only {count} values");
+    assert!(count * value.len() as u64 > SMALL_DISK_BYTES / 4, "the refusal came after only {count} values");
 
     let delete = pb::DeleteRangeRequest { key: bytes("1"), range_end: bytes("3"), ..Default::default() };
     kv.delete_range(delete).await.unwrap();
@@ -211,8 +296,6 @@ async fn the_documented_steps_restore_writes(engine: EngineKind) {
         maintenance.status(pb::StatusRequest {}).await.unwrap().into_inner().header.unwrap().revision;
     kv.compact(pb::CompactionRequest { revision, physical: true }).await.unwrap();
     maintenance.defragment(pb::DefragmentRequest {}).await.unwrap();
-    let member_id = server.server.as_ref().unwrap().member_id();
-    maintenance.alarm(pb::AlarmRequest { action: 2, member_id, alarm: 1 }).await.unwrap();
     for at in 0..count / 5 {
         kv.put(request(&format!("new/{at}"))).await.unwrap();
     }

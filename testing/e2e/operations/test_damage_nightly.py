@@ -52,17 +52,17 @@ def test_a_member_without_its_authentication_row_does_not_start_and_its_keys_can
     assert [kv["key"] for kv in successor.start().keys()] == [b64("key")]
 
 
-def test_a_member_that_has_also_lost_all_users_raises_the_alarm_and_cannot_be_forced(site):
+def test_a_member_that_has_also_lost_all_users_stops_serving_and_cannot_be_forced(site):
     intact, damaged, third = start_all(site.cluster())
     enable_authentication(damaged)
     lose_rows(damaged, "root", "sys")
     lose_rows(damaged, "auth", "sys")
 
-    damaged.launch(SCRUB_ON)
-    until(lambda: "CORRUPT" in intact.run("alarm", "list", ROOT_LOGIN))
-    with pytest.raises(ErrorResponse, match="corrupt cluster"):
+    damaged.launch(SCRUB_ON, "--auto-repair=false")
+    until(lambda: "automatic repair is off" in damaged.latest_log())
+    with pytest.raises(ErrorResponse, match="out of service"):
         damaged.keys()
-    assert "is marked corrupt" in intact.run("inspect", ROOT_LOGIN, fails=True)
+    assert "users and roles differ" in intact.run("inspect", ROOT_LOGIN, fails=True)
 
     for member in damaged, intact, third:
         member.kill()
@@ -103,7 +103,7 @@ def test_a_damaged_member_saves_no_change_that_was_unsaved_at_its_start(site):
     member.put("later", "value")
     lose_rows(member, VICTIM, "rev")
     member.start(SCRUB_ON)
-    until(lambda: "scrub found damaged data" in member.latest_log())
+    until(lambda: "found damaged data" in member.latest_log())
     member.stop()
     intact_backups = files(site, "*")
 
@@ -132,7 +132,7 @@ def test_a_damaged_leader_sends_its_first_snapshot_after_the_damage_has_ended(si
     leader.put(VICTIM, "value")
     lose_rows(leader, VICTIM, "rev")
     leader.start(SCRUB_ON)
-    until(lambda: "scrub found damaged data" in leader.latest_log())
+    until(lambda: "found damaged data" in leader.latest_log())
 
     _, learner = form_cluster([leader, site.member()])
     leader.run("member", "add", learner.name, "--learner", "--peer-urls", learner.peer)
@@ -166,7 +166,7 @@ def test_the_guide_ends_a_dispute_that_only_a_member_without_the_log_can_decide(
     third.launch("--initial-cluster-state=existing")
 
     right.stop()
-    (right.data_dir / "member/scrub").unlink()
+    (right.data_dir / "member/damage").unlink()
     right.start(SCRUB_OFF, SHORT_LOG)
     right_id = int(right.call("maintenance/status")["header"]["member_id"])
     site.run("move-leader", f"{right_id:x}", "--endpoints", f"{right.endpoint},{wrong.endpoint}")
@@ -176,8 +176,6 @@ def test_the_guide_ends_a_dispute_that_only_a_member_without_the_log_can_decide(
         third_id = third.call("maintenance/status")["header"]["member_id"]
         until(lambda: right.call("cluster/member/promote", ID=third_id))
 
-    wrong.stop()
-    wrong.launch(SCRUB_ON, "--auto-repair")
     until(lambda: has_victim(wrong))
 
 
@@ -195,7 +193,7 @@ def test_the_guide_restores_a_lost_key_and_all_writes_although_a_full_backup_has
     saved(site, url, member.put("later", "value"))
     member.stop()
     member.start(SCRUB_ON)
-    until(lambda: "scrub found damaged data" in member.latest_log())
+    until(lambda: "found damaged data" in member.latest_log())
     assert "last passed at" in member.run("inspect", fails=True)
     member.stop()
     assert not has_victim(restored(site, url))
@@ -210,8 +208,7 @@ def test_inspect_does_not_pass_a_member_that_fails_on_its_read(site):
     member.put(VICTIM, "value")
     lose_rows(member, VICTIM, "rev")
     report = member.start(SCRUB_OFF).run("inspect", "--no-hash", fails=True)
-    # The read races with the test request, which the member may or may not commit before it stops.
-    assert "no key was read in time" in report or "no member commits a request" in report
+    assert "the database cannot be read" in report
 
 
 def test_the_guide_moves_the_readable_keys_of_a_member_with_a_bad_block(site):
@@ -224,7 +221,7 @@ def test_the_guide_moves_the_readable_keys_of_a_member_with_a_bad_block(site):
         file.seek(table.stat().st_size // 2)
         file.write(b"flip")
     member.start(SCRUB_ON)
-    until(lambda: "scrub found damaged data" in member.latest_log())
+    until(lambda: "found damaged data" in member.latest_log())
 
     readable = []
     for key in member.run("get", "", "--prefix", "--keys-only").split():

@@ -422,6 +422,10 @@ def test_a_disk_is_reported_before_it_is_full(site):
     expect(member, "degraded", "disk")
     assert firing(member) == {"DiskNearlyFull"}
 
+    site.run("-l", 60 << 20, f"{inside}/more", program="fallocate")
+    expect(member, "failed", "no-space disk-full")
+    assert firing(member) == {"DiskNearlyFull", "SpaceAlarm"}
+
 
 # Certificates.
 

@@ -50,13 +50,13 @@ def test_inspect_names_the_member_that_has_lost_a_row_within_one_pass(site, memb
     site.run(damaged.data_dir, VICTIM, "rev", "idx", program=LOSE_ROWS)
 
     began = time.monotonic()
-    start_all(members, SCRUB_ON)
-    until(lambda: "scrub found damaged data" in damaged.latest_log(), PASS_SECONDS_MAX)
+    start_all(members, SCRUB_ON, "--auto-repair=false")
+    until(lambda: "found damaged data" in damaged.latest_log(), PASS_SECONDS_MAX)
     print(f"damage found after {time.monotonic() - began:.0f} s")
     assert "finished scrub" not in damaged.latest_log()
 
     report = json.loads(run_inspect(first, "--no-hash", "--max-keys=1", "--command-timeout=60s").stdout)
-    [problem] = [found["problem"] for found in report["attention"] if found["check"] == "damaged"]
+    [problem] = [found["problem"] for found in report["attention"] if found["check"] in ("damaged", "quarantined")]
     assert f"damage on {damaged.name} " in problem
     assert "DataDamaged" in firing(damaged) - firing(first, third)
 

@@ -116,7 +116,7 @@ def generate(seed):
     is_token_wrong = one_in(6)
     flags = {
         TOKEN: has_token != is_token_wrong,
-        "--auto-repair": one_in(2),
+        "--auto-repair=false": not one_in(2),
         "--restore-if-empty": one_in(4) and has_backups,
     }
     return Mistake(

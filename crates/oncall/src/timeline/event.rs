@@ -106,6 +106,10 @@ event_kinds! {
     MemberUnreachable = "member-unreachable",
     /// A member became reachable again.
     MemberReachable = "member-reachable",
+    /// A member found damage in its data.
+    MemberDamaged = "member-damaged",
+    /// A member replaced its damaged data.
+    MemberRepaired = "member-repaired",
     /// Another event of a member, from a newer version.
     MemberChanged = "member-changed",
     /// An alarm was raised.

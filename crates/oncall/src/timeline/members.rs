@@ -148,6 +148,8 @@ fn event_of(report: &MemberEvent) -> Event {
         "removed" => EventKind::MemberRemoved,
         "unreachable" => EventKind::MemberUnreachable,
         "reachable" => EventKind::MemberReachable,
+        "damaged" => EventKind::MemberDamaged,
+        "repaired" => EventKind::MemberRepaired,
         "alarm-raised" => EventKind::AlarmRaised,
         "alarm-cleared" => EventKind::AlarmCleared,
         "events-dropped" => EventKind::Gap,
@@ -155,7 +157,11 @@ fn event_of(report: &MemberEvent) -> Event {
     };
     let is_bad = matches!(
         kind,
-        EventKind::MemberLeaderLost | EventKind::MemberUnreachable | EventKind::AlarmRaised | EventKind::Gap
+        EventKind::MemberLeaderLost
+            | EventKind::MemberUnreachable
+            | EventKind::MemberDamaged
+            | EventKind::AlarmRaised
+            | EventKind::Gap
     );
 
     let member = Subject::new(SubjectKind::Store, report.member.as_str());

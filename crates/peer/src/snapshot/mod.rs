@@ -32,8 +32,8 @@ mod send;
 mod source;
 mod staging;
 
-pub use progress::SnapshotProgress;
 pub(crate) use progress::Transfers;
+pub use progress::{SnapshotProgress, SpaceShortage};
 pub(crate) use receive::receive;
 pub(crate) use send::{Outgoing, send};
 pub(crate) use staging::{Staging, clear_stale, discard};

@@ -32,7 +32,10 @@ pub(crate) async fn receive(shared: Arc<Shared>, accepted: Accepted) {
     match taken {
         Ok(()) => finish(reader, writer, Kind::Accepted, &[]).await,
         Err(ConnectionError::Refusing(refusal)) => {
-            tracing::warn!(from = %hello.from, %refusal, "rejected a snapshot");
+            let is_repeated = shared.transfers.record_refusal(shared.me.member, &refusal);
+            if !is_repeated {
+                tracing::warn!(from = %hello.from, %refusal, "rejected a snapshot");
+            }
             refuse(reader, writer, &refusal).await;
         }
         Err(error) => log_end(&shared, hello.from, &error),

@@ -19,6 +19,7 @@ use crate::connection::{ConnectionError, FrameReader, FrameWriter};
 use crate::dial::{DialError, Link, dial_member};
 use crate::event::{Event, SnapshotToSend};
 use crate::frame::Kind;
+use crate::handshake::Refusal;
 use crate::shared::{Peer, Purpose, Shared};
 
 /// Number of frames that are read ahead from the disk.
@@ -133,7 +134,7 @@ struct Transfer<'a> {
 async fn attempts(shared: &Shared, peer: &Peer, snapshot: SnapshotToSend) -> Result<(), SnapshotError> {
     let SnapshotToSend { id, message, dir, rate_bytes_per_second } = snapshot;
     let stopped = |_| SnapshotError::Stopped;
-    let _permit = shared.snapshots_sent.acquire().await.map_err(|_| SnapshotError::Stopped)?;
+    let permit = shared.snapshots_sent.acquire().await.map_err(|_| SnapshotError::Stopped)?;
     let (listed, list) = oneshot::channel();
     let of_list = dir.clone();
     shared.tasks.spawn_blocking(move || {
@@ -164,6 +165,14 @@ async fn attempts(shared: &Shared, peer: &Peer, snapshot: SnapshotToSend) -> Res
     let mut failures = 0;
     loop {
         let Err(error) = sending.attempt().await else { return Ok(()) };
+        if let SnapshotError::Refused(refusal @ Refusal::NoSpace { .. }) = &error {
+            shared.transfers.record_refusal(peer.id, refusal);
+            // Raft offers the snapshot again as soon as it hears of the failure.
+            drop(permit);
+            sleep(shared.config.backoff_max).await;
+            return Err(error);
+        }
+
         if std::mem::take(&mut sending.progressed) {
             failures = 0;
             backoff.reset();

@@ -130,7 +130,11 @@ pub(super) fn prepare(
         .partial
         .as_ref()
         .map_or(0, |partial| partial.files.iter().map(|file| file.durable_bytes).sum::<u64>());
-    let needed_bytes = bytes.saturating_sub(there).saturating_add(config.staging_free_bytes_min);
+    let unpacked_bytes = if config.unpacks_snapshots { bytes } else { 0 };
+    let needed_bytes = bytes
+        .saturating_sub(there)
+        .saturating_add(unpacked_bytes)
+        .saturating_add(config.staging_free_bytes_min);
     let free_bytes = free_bytes(&config.staging_dir)
         .map_err(|error| write_failed(&format!("cannot determine the free space: {error}")))?;
     if free_bytes < needed_bytes {

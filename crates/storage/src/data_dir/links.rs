@@ -10,7 +10,7 @@ use crate::error::{IoContext, StorageError};
 use crate::files;
 
 /// File in a linked folder with the path of the link that may be used for writes.
-const CLAIM: &str = "linked-from";
+pub(super) const CLAIM: &str = "linked-from";
 
 /// Records `link` in the folder that it leads to. This succeeds after the data directory was moved.
 ///

@@ -13,7 +13,7 @@ pub enum Marker {
     /// The last start had `--force-new-cluster`.
     Forced,
     /// The member has raised its `NOSPACE` alarm, and must clear it once it has space again.
-    DiskAlarm,
+    QuotaAlarm,
 }
 
 impl DataDir {
@@ -39,7 +39,7 @@ impl DataDir {
     fn marker_path(&self, marker: Marker) -> PathBuf {
         let name = match marker {
             Marker::Forced => "forced",
-            Marker::DiskAlarm => "disk-alarm",
+            Marker::QuotaAlarm => "quota-alarm",
         };
         self.path.join(name)
     }

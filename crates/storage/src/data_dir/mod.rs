@@ -5,12 +5,16 @@
 //! member/meta        format, cluster, member and disk id (`incarnation`); completed last when the member is created
 //! member/boot        generation: number of the last start
 //! member/forced      exists if the last start had `--force-new-cluster`
-//! member/disk-alarm  exists while a `NOSPACE` alarm is raised that the member clears itself
+//! member/quota-alarm exists while a `NOSPACE` alarm is raised that the member clears itself
 //! member/scrub       position and result of the scrub; a new pass starts without it
+//! member/damage      exists from the finding of damage until its repair
+//! member/repaired    number of repairs, and time of the last one
+//! member/peers       a copy of the member table, for a start without the database
 //! member/wal/        the write-ahead log, or a link to its directory
 //! member/log-mark    a position that the log has reached
 //! member/db/         the engine, until `engine` names another directory
 //! member/set-aside-* states that repairs have replaced
+//! member/damaged-*/  files of the last unreadable database; those of a log are in member/wal/damaged-*/
 //! member/tmp/        temporary files and arriving snapshots; removed at every start
 //! ```
 //!
@@ -24,7 +28,7 @@ mod links;
 mod lock;
 mod markers;
 mod meta;
-mod scrub;
+mod records;
 mod set_aside;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -48,6 +52,7 @@ use engines::EngineNumber;
 use lock::Lock;
 pub use markers::Marker;
 use meta::Meta;
+pub use records::RecordFile;
 
 const LOCK: &str = "LOCK";
 const MEMBER: &str = "member";

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use folkmoot_core::wal::LogPoint;
 
-use super::DataDir;
+use super::{DataDir, layout};
 use crate::archive::{ArchiveHeader, RowSource, write_archive};
 use crate::error::{IoContext, StorageError};
 use crate::files;
@@ -15,6 +15,8 @@ use crate::files;
 /// Number of files. Further repairs overwrite the last one, so that a series of repairs never displaces the state from
 /// before it.
 const FILES_MAX: usize = 3;
+/// Begins the name of a folder with damaged files. The time at which the damage was found follows.
+const DAMAGED_PREFIX: &str = "damaged-";
 
 impl DataDir {
     /// Durably saves `rows` in the format of `snapshot save`, and returns the file's path. `wrap` wraps the new file in
@@ -42,6 +44,22 @@ impl DataDir {
 
         files::sync_parent(&path)?;
         Ok(path)
+    }
+
+    /// Keeps the files of a database whose rows cannot be read, and returns their new folder. The database stays.
+    pub fn set_aside_database_files(&self, found_ms: i64) -> Result<PathBuf, StorageError> {
+        link_files(&self.db_dir(), &self.path, found_ms)
+    }
+
+    /// Moves all files of the log into a folder, and returns it. Can be repeated after a crash.
+    pub(crate) fn set_aside_log(&self, found_ms: i64) -> Result<PathBuf, StorageError> {
+        let wal_dir = self.wal_dir();
+        let folder = link_files(&wal_dir, &wal_dir, found_ms)?;
+        for name in layout::list(&folder)?.iter().filter(|name| *name != super::links::CLAIM) {
+            files::remove(&wal_dir.join(name))?;
+        }
+        files::sync_dir(&wal_dir)?;
+        Ok(folder)
     }
 
     /// Returns the existing files of [`Self::set_aside`].
@@ -76,6 +94,29 @@ impl DataDir {
         out.write_all(&summary.sha256).and_then(|()| out.flush()).context("write a file", path)?;
         file.sync_all().context("sync a file", path)
     }
+}
+
+/// Links the files of `source` into a folder in `parent`, which needs no free space and reads none of them. Removes the
+/// folders of earlier damage.
+fn link_files(source: &Path, parent: &Path, found_ms: i64) -> Result<PathBuf, StorageError> {
+    for name in layout::list(parent)? {
+        let time_ms = name.strip_prefix(DAMAGED_PREFIX).and_then(|time| time.parse::<i64>().ok());
+        if time_ms.is_some_and(|time_ms| time_ms != found_ms) {
+            files::remove(&parent.join(name))?;
+        }
+    }
+
+    let folder = parent.join(format!("{DAMAGED_PREFIX}{found_ms}"));
+    files::create_dir(&folder)?;
+    for name in layout::list(source)? {
+        let original = source.join(&name);
+        let link = folder.join(&name);
+        if original.is_file() && !link.exists() {
+            fs::hard_link(&original, &link).context("link a file", &original)?;
+        }
+    }
+    files::sync_dir(&folder)?;
+    Ok(folder)
 }
 
 #[cfg(test)]

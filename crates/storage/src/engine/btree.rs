@@ -8,6 +8,7 @@
 
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -96,6 +97,12 @@ fn failed(error: impl Into<redb::Error>) -> EngineError {
         );
     }
     error
+}
+
+/// Reports a panic as damage. redb trusts the offsets in a page that it reads after the file was opened.
+fn catch_bad_page<T>(work: impl FnOnce() -> Result<T, EngineError>) -> Result<T, EngineError> {
+    let bad_page = |_| Err(EngineError("Corruption: a page cannot be decoded".into()));
+    catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(bad_page)
 }
 
 /// Commits a batch. Returns the net change in the total size of keys and values, in bytes.
@@ -222,7 +229,9 @@ impl BtreeEngine {
             return Err(StorageError::Missing { part: "content of the database", path: file });
         }
         let overlay = Overlay::open(&file).context("open the database", &file)?;
-        Self::open_with(path, options.block_cache_bytes, |builder| builder.create_with_backend(overlay))
+        let open = |builder: &redb::Builder| builder.create_with_backend(overlay);
+        catch_bad_page(|| Ok(Self::open_with(path, options.block_cache_bytes, open)))
+            .map_err(|error| write_error(path, error))?
     }
 
     /// Opens the file through `open`, with a check of its integrity.
@@ -267,7 +276,7 @@ impl BtreeEngine {
         writing.clone()?;
         let db = Arc::clone(&self.current.load_full().ok_or_else(closed)?.db);
 
-        let growths = commit(&db, batch, durability)?;
+        let growths = catch_bad_page(|| commit(&db, batch, durability))?;
         for (bytes, growth) in self.live_bytes.iter().zip(growths) {
             // The addition wraps, so a negative growth subtracts.
             bytes.fetch_add(growth.cast_unsigned(), Relaxed);
@@ -366,10 +375,10 @@ impl Engine for BtreeEngine {
             Ok(Some(Bytes::copy_from_slice(value)))
         };
         // There is no current commit during a defragmentation in place. `last_commit` waits for its end.
-        match &*self.current.load() {
+        catch_bad_page(|| match &*self.current.load() {
             Some(commit) => get(commit),
             None => get(&*self.last_commit()?),
-        }
+        })
     }
 
     fn scan(
@@ -379,7 +388,7 @@ impl Engine for BtreeEngine {
         to: Option<&[u8]>,
         visit: &mut dyn FnMut(&[u8], &[u8]) -> ScanStep,
     ) -> Result<(), EngineError> {
-        self.last_commit()?.scan(family, from, to, visit)
+        catch_bad_page(|| self.last_commit()?.scan(family, from, to, visit))
     }
 
     fn write(&self, batch: &WriteBatch) -> Result<(), EngineError> {
@@ -484,6 +493,6 @@ impl RowSource for View {
         family: Family,
         visit: &mut dyn FnMut(&[u8], &[u8]) -> ScanStep,
     ) -> Result<(), EngineError> {
-        self.commit.clone()?.scan(family, &[], None, visit)
+        catch_bad_page(|| self.commit.clone()?.scan(family, &[], None, visit))
     }
 }

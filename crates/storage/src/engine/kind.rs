@@ -20,6 +20,11 @@ pub enum EngineKind {
 }
 
 impl EngineKind {
+    /// Returns whether snapshots arrive as archives, so that the disk briefly holds their data twice.
+    pub fn unpacks_snapshots(self) -> bool {
+        self != Self::RocksDb
+    }
+
     /// All engines, including those that this build lacks.
     pub const ALL: [Self; 3] = [Self::RocksDb, Self::Btree, Self::Memory];
 

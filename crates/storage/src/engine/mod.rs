@@ -200,6 +200,20 @@ pub fn is_no_space(error: &EngineError) -> bool {
     error.0.contains("No space left") || error.0.contains("NoSpace")
 }
 
+/// Returns whether an engine's message means that stored bytes are wrong, missing or unreadable. A failed write is not
+/// damage.
+pub fn is_damage(message: &str) -> bool {
+    const ROCKSDB: [&str; 3] = ["Corruption", "No such file", "While pread"];
+    const REDB: [&str; 4] =
+        ["corrupted", "invalid data", "failed to fill whole buffer", "unexpected end of file"];
+    ROCKSDB.iter().chain(&REDB).any(|sign| message.contains(sign))
+}
+
+/// Returns whether an engine's message reports a failed system call.
+pub(crate) fn is_system_error(message: &str) -> bool {
+    message.contains("IO error") || message.contains("os error")
+}
+
 /// Returns an error for which [`is_no_space`] holds.
 fn no_space() -> EngineError {
     EngineError("No space left on device".into())

@@ -255,6 +255,24 @@ impl<D: Disk> Wal<D> {
         self.guarded(|wal| wal.append_all(&mut batches.into_iter(), sync))
     }
 
+    /// Allocates the disk space for an append of `batches`. Returns `false` if the disk is full. Unlike a failed append,
+    /// that leaves the log usable, so the caller can try again.
+    pub fn reserve(&self, batches: &[WalBatch]) -> Result<bool, StorageError> {
+        let bytes: u64 = batches.iter().map(|batch| frame_bytes(batch.bytes.len()) as u64).sum();
+        if self.current.offset + bytes <= self.current.bytes {
+            return Ok(true);
+        }
+
+        let was_full = !self.disk.has_space(bytes);
+        match self.take_spare(bytes) {
+            Ok(spare) => self.spares.add(spare),
+            // A lack of inodes or a user's quota stays an error: the member can't see it, and would keep its clients.
+            Err(StorageError::NoSpace { .. }) if was_full || !self.disk.has_space(bytes) => return Ok(false),
+            Err(error) => return Err(error),
+        }
+        Ok(true)
+    }
+
     /// Keeps the log mark in the file `path` from now on.
     pub(crate) fn keep_mark_in(&mut self, path: &Path) -> Result<(), StorageError> {
         // This frame changes no state. It moves the mark beyond every copy of the log from before this start.
@@ -411,23 +429,26 @@ impl<D: Disk> Wal<D> {
         Ok(())
     }
 
+    /// Takes a spare with room for `bytes` of frames, or creates one.
+    fn take_spare(&self, bytes: u64) -> Result<Spare, StorageError> {
+        let needed = (SEGMENT_HEADER_BYTES as u64 + bytes).next_multiple_of(PAGE_BYTES as u64);
+        if let Some(spare) = self.spares.take(needed) {
+            return Ok(spare);
+        }
+
+        // On a nearly full disk the log grows in small segments.
+        let wanted = match self.disk.has_space(self.spare_bytes) {
+            true => self.spare_bytes,
+            false => self.spare_bytes.min(SMALL_SEGMENT_BYTES),
+        };
+        self.spares.reserve(wanted.max(needed))
+    }
+
     /// Switches to a new segment with room for a frame of `frame` bytes.
     fn rotate(&mut self, frame: u64) -> Result<(), StorageError> {
         self.sync()?;
 
-        let needed = (SEGMENT_HEADER_BYTES as u64 + frame).next_multiple_of(PAGE_BYTES as u64);
-        let spare = match self.spares.take(needed) {
-            Some(spare) => spare,
-            None => {
-                // On a nearly full disk the log grows in small segments.
-                let wanted = match self.disk.has_space(self.spare_bytes) {
-                    true => self.spare_bytes,
-                    false => self.spare_bytes.min(SMALL_SEGMENT_BYTES),
-                };
-                self.spares.reserve(wanted.max(needed))?
-            }
-        };
-
+        let spare = self.take_spare(frame)?;
         self.current = start_segment(
             &self.disk,
             self.identity,

@@ -438,9 +438,10 @@ impl Savable {
         if node.status().corrupt() {
             return Err("member is corrupt".into());
         }
-        let Some(damage) = *node.counters().damage.lock() else { return Ok(Self::All) };
-        match damage.part {
-            Part::Versions | Part::History => Ok(Self::ChangesAfter(damage.revision_at_start)),
+        let Some(damage) = node.damage().current() else { return Ok(Self::All) };
+        // Only the scrub reads the rows of users and leases in a running member.
+        match damage.scrubbed_part().unwrap_or(Part::Versions) {
+            Part::Versions | Part::History => Ok(Self::ChangesAfter(node.damage().revision_at_start)),
             // A change file can replace these tables as a whole.
             Part::Access | Part::Leases => {
                 Err("the scrub reports damage in users or leases: run 'folkmoot inspect'".into())
@@ -481,6 +482,7 @@ async fn watched(node: &NodeHandle, round: impl Future<Output = Result<()>>) -> 
 
 /// Logs and counts a failed backup, and sends the error to `requests`.
 fn fail(node: &NodeHandle, error: &BackupError, requests: Vec<BackupRequest>) {
+    node.damage().copy_failed(error.damaged_part, error);
     tracing::warn!(%error, "backup failed");
     node.counters().backups.failing.set(1);
     node.counters().backups.failures.increment();
@@ -659,7 +661,8 @@ impl Round {
         let expected_bytes = 0;
         let mut out = CopyWriter::new(&file, self.cancel_token.clone(), expected_bytes)?;
         envelope::seal(&mut out, self.repository.keys.first(), &object.to_string(), |mut content| {
-            let summary = write_archive(rows, &mut content, &header)?;
+            let summary = write_archive(rows, &mut content, &header)
+                .map_err(|error| BackupError::of_own_rows(&error))?;
             Ok(content.write_all(&summary.sha256)?)
         })?;
 

@@ -19,6 +19,7 @@ use super::join::{JoinError, fetch_all};
 const NORMAL_ENTRY: u8 = 0;
 
 /// The members of the stored table, with the disk ids from that table and from the committed log.
+#[derive(Default)]
 pub struct KnownDisks(BTreeMap<MemberId, Member>);
 
 impl KnownDisks {

@@ -9,6 +9,7 @@ mod heartbeats;
 mod join;
 mod member_lookup;
 mod newcomer;
+mod repair_message;
 mod scrub_message;
 mod snapshots;
 mod turns;
@@ -23,9 +24,9 @@ use folkmoot_core::node::{Input, SnapshotId, Status};
 use folkmoot_core::types::{ClusterId, LogIndex, MemberId, Term};
 use folkmoot_peer::{
     ClusterInfo, Event, Flow, Identity, MemberInfo, PeerConfig, PeerHandle, PeerListener, PeerMember,
-    PeerTls, Refusal, SnapshotError, SnapshotProgress,
+    PeerTls, Refusal, SnapshotError, SnapshotProgress, SpaceShortage,
 };
-use folkmoot_storage::{DataDir, EngineKind, EngineSlot, StorageError};
+use folkmoot_storage::{DataDir, DiskSpace, EngineKind, EngineSlot, StorageError};
 use folkmoot_tls::Acceptor;
 use tokio::net::TcpSocket;
 use tokio::sync::{mpsc, watch};
@@ -33,7 +34,7 @@ use tokio::sync::{mpsc, watch};
 use crate::config::ServiceUrl;
 use crate::counters::Metrics;
 use crate::member::events::MemberChange;
-use crate::member::{FatalHandler, Inbox, Published, StartError, acceptor_for, spawn_thread};
+use crate::member::{DamageTracker, FatalHandler, Inbox, Published, StartError, acceptor_for, spawn_thread};
 
 pub use disks::KnownDisks;
 pub use hash_message::HashMessage;
@@ -44,8 +45,9 @@ pub use join::{Admission, JoinError, Place, block_on, find_cluster, find_place, 
 pub use member_lookup::peer_members;
 use member_lookup::{AddressBook, URL_EVENTS_MAX, UrlEvent};
 pub use newcomer::{Response, query_others, serve_as_newcomer, wait_for_contacts};
+pub use repair_message::{PeerHealth, RepairMessage};
 pub use scrub_message::ScrubMessage;
-pub use snapshots::{SnapshotTable, stop_if_damaged};
+pub use snapshots::SnapshotTable;
 use turns::Turns;
 
 /// Sends messages and snapshots to the other members.
@@ -99,6 +101,10 @@ pub struct PeersSetup {
     pub hash_messages: mpsc::Sender<(MemberId, HashMessage)>,
     /// Receives the messages of the scrub.
     pub scrub_messages: mpsc::Sender<(MemberId, ScrubMessage)>,
+    /// Receives the messages about repairs.
+    pub repair_messages: mpsc::Sender<(MemberId, RepairMessage)>,
+    /// The damage that this member has found.
+    pub damage: Arc<DamageTracker>,
     /// Status of this member.
     pub published: Arc<Published>,
     /// The engine, which holds the cluster token.
@@ -161,6 +167,8 @@ pub fn start(setup: PeersSetup, fatal_handler: &FatalHandler) -> Result<(Peers, 
         unknown_members,
         hash_messages: setup.hash_messages,
         scrub_messages: setup.scrub_messages,
+        repair_messages: setup.repair_messages,
+        damage: setup.damage,
         cluster_id: identity.cluster,
         engine: engine.current().kind(),
         inbox,
@@ -173,6 +181,11 @@ pub fn start(setup: PeersSetup, fatal_handler: &FatalHandler) -> Result<(Peers, 
     let mut config = PeerConfig::new(setup.dir.snap_dir());
     config.queue_frames_max = QUEUE_FRAMES_MAX;
     config.tls = tls.clone();
+    config.unpacks_snapshots = engine.current().kind().unpacks_snapshots();
+    if let Ok(disk) = DiskSpace::of(setup.dir.path()) {
+        // A snapshot may borrow a quarter of the reserve, because installing it frees the old database.
+        config.staging_free_bytes_min = config.staging_free_bytes_min.min(disk.reserved_bytes() / 4 * 3);
+    }
     let describe_cluster = {
         let published = Arc::clone(&published);
         let disks = Arc::clone(&disks);
@@ -279,6 +292,8 @@ struct Events {
     url_events: mpsc::Sender<UrlEvent>,
     hash_messages: mpsc::Sender<(MemberId, HashMessage)>,
     scrub_messages: mpsc::Sender<(MemberId, ScrubMessage)>,
+    repair_messages: mpsc::Sender<(MemberId, RepairMessage)>,
+    damage: Arc<DamageTracker>,
     unknown_members: watch::Sender<Option<MemberId>>,
     cluster_id: ClusterId,
     engine: EngineKind,
@@ -365,6 +380,10 @@ impl Events {
             let _ = self.scrub_messages.try_send((from, message));
             return Flow::Continue;
         }
+        if let Some(message) = RepairMessage::from_bytes(&bytes) {
+            let _ = self.repair_messages.try_send((from, message));
+            return Flow::Continue;
+        }
         let was_turn_message = self.turns.receive(from, &bytes);
         if was_turn_message {
             return Flow::Continue;
@@ -395,7 +414,7 @@ impl Events {
                     self.snapshots.use_archives(true);
                     self.inbox.complete(Input::SnapshotUnusable { id });
                 } else {
-                    self.snapshots.suspect(id, &self.fatal_handler);
+                    self.snapshots.suspect(id, Arc::clone(&self.damage), &self.fatal_handler);
                 }
             }
             // Any other failure is no evidence about the copy itself.
@@ -434,6 +453,11 @@ impl Peers {
     /// Returns the progress of the snapshots that this member is sending or receiving.
     pub fn snapshot_progress(&self) -> Vec<SnapshotProgress> {
         self.handle.snapshot_progress()
+    }
+
+    /// Returns the snapshots, from or to this member, that are being refused for lack of disk space.
+    pub fn space_shortages(&self) -> Vec<SpaceShortage> {
+        self.handle.space_shortages()
     }
 
     /// Passes the members and their URLs to the transport.

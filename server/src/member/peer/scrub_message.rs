@@ -22,8 +22,6 @@ pub enum ScrubMessage {
         id: u64,
         /// `None` if the member cannot read the slice.
         hash: Option<u64>,
-        /// Whether its own scrub reports damage, in any slice.
-        is_damaged: bool,
     },
 }
 
@@ -44,16 +42,14 @@ struct Fields {
     compact_revision: i64,
     #[prost(sint64, tag = "7")]
     revision: i64,
-    #[prost(bool, tag = "8")]
-    is_damaged: bool,
 }
 
 impl ScrubMessage {
     /// Decodes a message from another member; `None` if it is of another kind.
     pub fn decode(message: &[u8]) -> Option<Self> {
         let fields = Fields::decode(message.strip_prefix(&[KIND])?).ok()?;
-        let Fields { id, hash, part, start, end, compact_revision, revision, is_damaged } = fields;
-        let Some(part) = part else { return Some(Self::Reply { id, hash, is_damaged }) };
+        let Fields { id, hash, part, start, end, compact_revision, revision } = fields;
+        let Some(part) = part else { return Some(Self::Reply { id, hash }) };
 
         let part = Part::from_number(part)?;
         let slice = Slice { part, start, end: End::Fixed(end), compact_revision, revision };
@@ -63,7 +59,7 @@ impl ScrubMessage {
     /// Encodes the message for another member.
     pub fn encode(self) -> bytes::Bytes {
         let fields = match self {
-            Self::Reply { id, hash, is_damaged } => Fields { id, hash, is_damaged, ..Fields::default() },
+            Self::Reply { id, hash } => Fields { id, hash, ..Fields::default() },
             Self::Request { id, slice: Slice { part, start, end, compact_revision, revision } } => {
                 let end = match end {
                     End::Open => None,

@@ -15,7 +15,7 @@ use folkmoot_peer::SnapshotToSend;
 use folkmoot_storage::{EngineKind, StorageError, snapshot};
 use parking_lot::Mutex;
 
-use crate::member::{FatalHandler, Inbox, spawn_thread};
+use crate::member::{DamageTracker, FatalHandler, Inbox, spawn_thread};
 
 /// Rate limit for sending a snapshot. At this rate 10 GB take under two minutes, and the leader still has disk and
 /// network capacity for its other work.
@@ -46,15 +46,6 @@ fn remove(dir: &Path) {
     if let Err(error) = std::fs::remove_dir_all(dir) {
         // The directory is cleaned up at the next startup.
         tracing::warn!(dir = %dir.display(), %error, "cannot remove an unused snapshot");
-    }
-}
-
-/// Stops the server if the error means that this member's database cannot be read, so that an intact member becomes
-/// leader.
-pub fn stop_if_damaged(error: &StorageError, fatal_handler: &FatalHandler) {
-    if matches!(error, StorageError::SnapshotDamaged { .. } | StorageError::Engine { .. }) {
-        let advice = "database is damaged, remove this member and add it again with an empty data directory";
-        fatal_handler.fail("snapshot", &format!("{advice}: {error}"));
     }
 }
 
@@ -134,9 +125,14 @@ impl SnapshotTable {
     }
 
     /// Verifies a copy that was transferred intact but that the receiver could not read. A checkpoint consists of the
-    /// engine's own SST files, so if it is unreadable here too, this member's database is damaged. The server then
-    /// stops, so that another member becomes leader and sends an intact copy. Call this before [`Self::sent`].
-    pub fn suspect(self: &Arc<Self>, id: SnapshotId, fatal_handler: &FatalHandler) {
+    /// engine's own SST files, so if it is unreadable here too, this member's database is damaged.
+    /// Call this before [`Self::sent`].
+    pub fn suspect(
+        self: &Arc<Self>,
+        id: SnapshotId,
+        damage: Arc<DamageTracker>,
+        fatal_handler: &FatalHandler,
+    ) {
         let dir = {
             let mut copies = self.copies.lock();
             let Some(copy) = copies.get_mut(&id).filter(|copy| !copy.suspected) else { return };
@@ -147,11 +143,10 @@ impl SnapshotTable {
         };
 
         let table = Arc::clone(self);
-        let thread_fatal_handler = fatal_handler.clone();
         let work = move || match snapshot::verify(&dir) {
             Err(error) => {
                 tracing::warn!(%error, "cannot verify a snapshot that its receiver rejected");
-                stop_if_damaged(&error, &thread_fatal_handler);
+                damage.check(&error);
             }
             Ok(_) => {
                 tracing::warn!(

@@ -118,7 +118,7 @@ impl HubHandle {
         self.wake_thread(queue);
     }
 
-    /// Ends all streams, because this member's state is corrupt.
+    /// Ends all streams, because this member is out of service.
     pub fn end_all(&self) {
         self.push(Input::EndAll);
     }
@@ -240,7 +240,7 @@ impl HubThread {
     pub fn run(self, mut hub: Hub, fatal_handler: &FatalHandler) {
         let mut frame_queues = HashMap::new();
         if let Err(fatal) = self.work(&mut hub, &mut frame_queues) {
-            fatal_handler.fail("watch", &fatal);
+            fatal_handler.fail_on_data("watch", &fatal);
         }
         for frame_queue in frame_queues.values() {
             frame_queue.end();

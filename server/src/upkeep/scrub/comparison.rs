@@ -1,10 +1,11 @@
 //! Reads one slice here and on other voters, and judges the results.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use folkmoot_core::scrub::{self, Damage, Digest, End, Part, Slice};
 use folkmoot_core::types::MemberId;
+use folkmoot_storage::engine::is_damage;
 use rand::seq::SliceRandom as _;
 use tokio::sync::mpsc::{Receiver, Sender};
 use tokio::time::{Instant, timeout_at};
@@ -18,7 +19,6 @@ pub struct Reply {
     from: MemberId,
     id: u64,
     hash: Option<u64>,
-    is_damaged: bool,
 }
 
 /// The results for one slice.
@@ -28,8 +28,6 @@ pub struct Comparison {
     pub own: Result<Digest, Damage>,
     /// The hashes of the voters that could read the slice, which may include this member.
     votes: BTreeMap<MemberId, u64>,
-    /// The other voters that report damage of their own.
-    damaged: BTreeSet<MemberId>,
     /// Number of equal votes that decide.
     quorum: usize,
 }
@@ -52,9 +50,9 @@ impl Comparison {
         self.votes.values().filter(|vote| **vote == hash).count() >= self.quorum
     }
 
-    /// Returns whether a member has the slice of a quorum, and reports no damage elsewhere.
-    pub fn vouches_for(&self, member: MemberId) -> bool {
-        self.votes.get(&member).is_some_and(|hash| self.has_quorum(*hash)) && !self.damaged.contains(&member)
+    /// Returns the voters whose rows are not those of a quorum.
+    pub fn dissenters(&self) -> Vec<MemberId> {
+        self.votes.iter().filter(|(_, hash)| !self.has_quorum(**hash)).map(|(id, _)| *id).collect()
     }
 
     /// Judges this member's slice.
@@ -86,12 +84,11 @@ pub async fn serve(
                 let part = slice.part;
                 let digest = read(node, slice).await.and_then(|(result, _)| result.ok());
                 let hash = digest.map(|digest| vote(part, &digest));
-                let is_damaged = node.counters().reports_damage();
-                node.peers().send(from, ScrubMessage::Reply { id, hash, is_damaged }.encode());
+                node.peers().send(from, ScrubMessage::Reply { id, hash }.encode());
             }
-            ScrubMessage::Reply { id, hash, is_damaged } => {
+            ScrubMessage::Reply { id, hash } => {
                 // A full queue drops the reply, and the slice is compared again.
-                let _ = replies.try_send(Reply { from, id, hash, is_damaged });
+                let _ = replies.try_send(Reply { from, id, hash });
             }
         }
     }
@@ -117,6 +114,12 @@ async fn read(node: &NodeHandle, slice: Slice) -> Option<(Result<Digest, Damage>
     read_in_background(WorkLength::Short, node.reader(), move |reader| {
         let start = Instant::now();
         let result = scrub::read(reader, &slice)?;
+        if let Err(Damage::Unreadable(error)) = &result
+            && !is_damage(error)
+        {
+            tracing::warn!(error, "cannot read a slice of the scrub, retrying");
+            return None;
+        }
         Some((result, start.elapsed()))
     })
     .await
@@ -136,7 +139,7 @@ pub async fn compare(
     // An intact history needs no votes, because its values were compared as versions.
     let needs_votes = slice.part != Part::History || own.is_err();
     let quorum = if needs_votes { voters.len() / 2 + 1 } else { 0 };
-    let mut comparison = Comparison { own, votes: BTreeMap::new(), damaged: BTreeSet::new(), quorum };
+    let mut comparison = Comparison { own, votes: BTreeMap::new(), quorum };
     if let Ok(digest) = &comparison.own {
         slice.end = End::Fixed(digest.next.clone());
         if voters.contains(&node.member_id()) {
@@ -154,9 +157,6 @@ pub async fn compare(
         let Some(reply) = request_hash(node, replies, voter, slice.clone()).await else { continue };
         if let Some(hash) = reply.hash {
             comparison.votes.insert(voter, hash);
-        }
-        if reply.is_damaged {
-            comparison.damaged.insert(voter);
         }
     }
     Some((comparison, read_time))
@@ -185,20 +185,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_repair_copies_no_member_that_differs_is_silent_or_has_other_damage() {
-        let votes = (1..).map(MemberId).zip([7, 7, 7, 8]).collect();
-        let damaged = BTreeSet::from([MemberId(3)]);
-        let comparison = Comparison { own: Err(Damage::Undecodable), votes, damaged, quorum: 3 };
-        let sources: Vec<_> = (1..=5).filter(|id| comparison.vouches_for(MemberId(*id))).collect();
-        assert_eq!(sources, [1, 2]);
-    }
-
-    #[test]
     fn only_a_quorum_confirms_or_outvotes_a_member() {
         let verdict = |own: Option<u64>, votes: &[u64], quorum| {
             let own = own.map(|hash| Digest { hash, next: None }).ok_or(Damage::Undecodable);
             let votes = (1..).map(MemberId).zip(votes.iter().copied()).collect();
-            Comparison { own, votes, damaged: BTreeSet::new(), quorum }.verdict()
+            Comparison { own, votes, quorum }.verdict()
         };
         assert_eq!(verdict(Some(7), &[7], 1), Verdict::Intact);
         assert_eq!(verdict(Some(7), &[7, 8, 7], 2), Verdict::Intact);

@@ -1,29 +1,24 @@
 //! The scrub: each member slowly reads its stored rows, checks them, and compares them with those of a quorum.
 //!
-//! It reports damage in the vitals, and raises no alarm, because that would stop the writes of the intact members too.
-//! Only damaged users and roles are worth that. See `docs/decisions/0063-scrub.md`.
+//! It only records damage, on which `repair` acts. See `docs/decisions/0063-scrub.md`.
 //!
 //! Invariants:
 //! - A pass stays at a damaged slice, and a restart continues there.
-//! - Damage is reported until its slice is intact, or until a snapshot replaces the rows.
-//! - No repair starts while the leader, whose state it would copy, is known to be damaged.
+//! - Its own finding ends when that slice is intact, and any other when a whole later pass is.
 
 mod comparison;
 mod progress;
 
 use std::time::Duration;
 
-use folkmoot_core::error::Fatal;
-use folkmoot_core::node::Input;
 use folkmoot_core::scrub::{Damage, End, Part, Slice};
 use folkmoot_core::types::MemberId;
 use folkmoot_proto::etcdserverpb::ScrubStatus;
-use folkmoot_storage::{DataDir, StorageError};
+use folkmoot_storage::{DataDir, RecordFile};
 use prost::Message as _;
 use tokio::sync::mpsc::{self, Receiver};
 use tokio::time::{Instant, sleep};
 
-use crate::counters::ReportedDamage;
 use crate::limits::{WorkLength, in_background};
 use crate::member::NodeHandle;
 use crate::member::peer::ScrubMessage;
@@ -39,12 +34,10 @@ const PAUSE_MIN: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_millis(500);
 /// Pause before a slice is read again.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
-/// Bad results in a row that count as damage. A single one may come from a write in flight, or a lack of descriptors.
+/// Bad results in a row that count as damage. A single one may come from a write in flight.
 const BAD_RESULTS_MIN: u32 = 3;
 /// Times that leases or users may change during their comparison, before their slice is left to the next pass.
 const CHANGES_MAX: u32 = 50;
-/// Shortest time between two attempts to hand over leadership. Two damaged members would pass it back and forth.
-const STEP_DOWN_INTERVAL: Duration = Duration::from_secs(600);
 /// A restart repeats at most this much of a pass.
 const SAVE_INTERVAL: Duration = Duration::from_secs(60);
 /// A pass is overdue after two days.
@@ -82,26 +75,9 @@ struct Record {
 impl Record {
     fn read(dir: &DataDir) -> Self {
         // Without a readable record, a new pass finds the same damage again.
-        let saved = dir.read_scrub_record().and_then(|bytes| Self::decode(&bytes[..]).ok());
+        let saved = dir.read_record(RecordFile::Scrub).and_then(|bytes| Self::decode(&bytes[..]).ok());
         saved.filter(|record| Part::from_number(record.part).is_some()).unwrap_or_default()
     }
-}
-
-/// Guards each use of a stopped member's data after which its damage would pass for intact data.
-///
-/// # Errors
-/// The member reported damage when it stopped.
-pub fn refuse_recorded_damage(dir: &DataDir) -> Result<(), StorageError> {
-    let damage = Record::read(dir).status.damage;
-    if damage.is_empty() {
-        return Ok(());
-    }
-
-    let source = Fatal::Damaged(format!(
-        "{damage}: repair this member, or use another one or a backup; 'snapshot save --salvage' saves this data \
-         with its damage"
-    ));
-    Err(StorageError::Inconsistent { dir: dir.path().to_owned(), source })
 }
 
 /// The bad results of the current slice.
@@ -142,27 +118,23 @@ struct Scrubber {
     node: NodeHandle,
     replies: Receiver<Reply>,
     record: Record,
-    stepped_down_at: Option<Instant>,
     /// Identifies the rows that the record describes.
     epoch: u64,
-    /// See [`ReportedDamage::revision_at_start`].
-    revision_at_start: i64,
 }
 
 impl Scrubber {
     fn new(node: NodeHandle, replies: Receiver<Reply>) -> Self {
         let record = Record::read(node.data_dir());
         let epoch = node.reader().epoch();
-        let revision_at_start = node.reader().stored_revision();
-        Self { node, replies, record, stepped_down_at: None, epoch, revision_at_start }
+        Self { node, replies, record, epoch }
     }
 
     /// Runs a pass after each start, because files can change while a member is stopped, and then at the interval.
     async fn run(mut self) {
         self.rest_if_disabled().await;
         self.publish();
-        // Known damage is checked at once: the operator may have restarted the member for its repair.
-        if self.record.status.damage.is_empty() {
+        // Known damage is checked at once: the operator may have put the files back.
+        if self.node.damage().current().is_none() {
             self.pause(START_DELAY).await;
         }
 
@@ -185,7 +157,7 @@ impl Scrubber {
     /// Never returns if the scrub is disabled and reports no damage. A report outlasts the setting, because it keeps
     /// the damage out of the backups.
     async fn rest_if_disabled(&self) {
-        if self.node.settings().config.scrub_interval.is_zero() && self.record.status.damage.is_empty() {
+        if self.node.settings().config.scrub_interval.is_zero() && self.node.damage().current().is_none() {
             *self.node.counters().scrub.lock() = None;
             std::future::pending().await
         }
@@ -200,7 +172,8 @@ impl Scrubber {
 
         while let Some(part) = Part::from_number(self.record.part) {
             let next = self.check_slice(part, &mut pass).await?;
-            self.clear_damage().await;
+            // A third member has decided, or the rows were compacted.
+            self.node.damage().clear_if(|damage| damage.scrubbed_part() == Some(part));
             if saved_at.elapsed() >= SAVE_INTERVAL {
                 self.save().await;
                 saved_at = Instant::now();
@@ -215,6 +188,7 @@ impl Scrubber {
             self.record.start = next.unwrap_or_default();
         }
 
+        self.node.damage().clear_if(|damage| damage.since_ms < started_ms);
         self.record = Record::default();
         self.record.status.passed_time_ms = now_ms();
         self.record.status.skipped_slices = pass.skipped_slices;
@@ -251,7 +225,7 @@ impl Scrubber {
             sleep((read_time * PAUSE_PER_READ).clamp(PAUSE_MIN, PAUSE_MAX)).await;
 
             // Damage that was reported must not end because its neighbours change.
-            let may_skip = suspicion.changes >= CHANGES_MAX && self.record.status.damage.is_empty();
+            let may_skip = suspicion.changes >= CHANGES_MAX && self.node.damage().current().is_none();
             match (comparison.verdict(), &comparison.own) {
                 (Verdict::Intact, Ok(digest)) => return Ok(digest.next.clone()),
                 (Verdict::Unconfirmed, _) => {}
@@ -263,7 +237,6 @@ impl Scrubber {
                     suspicion.add(part, &comparison);
                     if suspicion.count >= BAD_RESULTS_MIN {
                         self.report(part, &comparison).await;
-                        self.contain(part, &comparison).await;
                     } else if part.changes_in_place() && comparison.own.is_ok() {
                         // These rows must stay unchanged during all attempts, so the attempts follow each other closely.
                         continue;
@@ -275,52 +248,25 @@ impl Scrubber {
         Err(Replaced)
     }
 
-    /// Records damage, and logs it once.
-    async fn report(&mut self, part: Part, comparison: &Comparison) {
-        let damage = describe(part, comparison);
-        let status = &mut self.record.status;
-        if status.damage != damage {
-            let cause = match &comparison.own {
-                Err(Damage::Unreadable(cause)) => Some(cause.as_str()),
-                _ => None,
-            };
-            tracing::error!(damage, cause, "scrub found damaged data, run 'folkmoot inspect'");
-            if status.damage.is_empty() {
-                status.damage_time_ms = now_ms();
-            }
-            status.damage = damage;
+    /// Records damage in the current slice.
+    async fn report(&self, part: Part, comparison: &Comparison) {
+        if self.node.damage().current().is_none_or(|damage| damage.scrubbed_part().is_none()) {
+            // A restart at an earlier slice would take the damage for disproved.
             self.save().await;
         }
-    }
-
-    /// Ends a report after its slice has passed: a third member has decided, or the rows were compacted.
-    async fn clear_damage(&mut self) {
-        let damage = std::mem::take(&mut self.record.status.damage);
-        if !damage.is_empty() {
-            tracing::info!(damage, "scrub no longer finds this damage");
-            self.record.status.damage_time_ms = 0;
-            self.save().await;
-        }
-    }
-
-    /// Acts on damage of which a quorum has an intact copy. A leader steps down, because snapshots and backups would
-    /// spread it. A follower starts its repair, if the operator has approved that.
-    async fn contain(&mut self, part: Part, comparison: &Comparison) {
-        let Some(leader) = self.node.status().leader() else { return };
-        if comparison.verdict() != Verdict::Outvoted || self.epoch != self.node.reader().epoch() {
+        if self.epoch != self.node.reader().epoch() || self.node.status().corrupt() {
             return;
         }
 
-        // Wrong users and roles may let anyone in, so that member stops serving even without a repair.
-        let must_stop = self.node.settings().config.auto_repair || part == Part::Access;
-        if leader == self.node.member_id() {
-            let may_step_down = self.stepped_down_at.is_none_or(|at| at.elapsed() >= STEP_DOWN_INTERVAL);
-            if may_step_down && self.node.step_down().await.is_ok() {
-                self.stepped_down_at = Some(Instant::now());
-            }
-        } else if must_stop && comparison.vouches_for(leader) {
-            self.node.notify_core(Input::StoredKeysDiffer);
+        let cause = match &comparison.own {
+            Err(Damage::Unreadable(cause)) => Some(cause.as_str()),
+            _ => None,
+        };
+        let is_disputed = comparison.verdict() != Verdict::Outvoted;
+        if !is_disputed {
+            *self.node.damage().other_outvoted.lock() = comparison.dissenters();
         }
+        self.node.damage().found_by_scrub(part, describe(part, comparison), is_disputed, cause);
     }
 
     /// Waits for `duration`. A shorter interval of passes shortens the wait too.
@@ -331,22 +277,13 @@ impl Scrubber {
     }
 
     fn publish(&self) {
-        let is_damaged = !self.record.status.damage.is_empty();
-        let damaged_part = Part::from_number(self.record.part).filter(|_| is_damaged);
-        let damage =
-            damaged_part.map(|part| ReportedDamage { part, revision_at_start: self.revision_at_start });
-
-        if is_damaged != self.node.counters().reports_damage() {
-            self.node.notify_core(Input::Scrubbed { is_damaged });
-        }
-        *self.node.counters().damage.lock() = damage;
-        *self.node.counters().scrub.lock() = Some(self.record.status.clone());
+        *self.node.counters().scrub.lock() = Some(self.record.status);
     }
 
     async fn save(&self) {
         let node = self.node.clone();
         let bytes = self.record.encode_to_vec();
-        let write = move || node.data_dir().write_scrub_record(&bytes);
+        let write = move || node.data_dir().write_record(RecordFile::Scrub, &bytes);
         if let Err(error) = in_background(WorkLength::Short, write).await {
             tracing::warn!(%error, "cannot save the position of the scrub, a restart repeats more of it");
         }

@@ -26,7 +26,7 @@ fn damage(data_dir: &Path) {
 }
 
 #[tokio::test]
-async fn a_leader_with_a_corrupt_sst_stops_and_the_next_leader_sends_the_snapshot() {
+async fn a_leader_with_a_corrupt_sst_is_repaired_and_the_next_leader_sends_the_snapshot() {
     let mut cluster = Cluster::start_with(3, |_, config| config.storage_engine = Some(EngineKind::RocksDb));
     let value: String = (0..2_000).map(|number| format!("{number:x}")).collect();
     let leader = cluster.leader().await;
@@ -46,17 +46,19 @@ async fn a_leader_with_a_corrupt_sst_stops_and_the_next_leader_sends_the_snapsho
         let config = config.clone();
         move || Server::start(config)
     });
-    let failure = cluster.server(leader).failed().await;
-    assert!(failure.starts_with("database is damaged, remove this member"), "{failure}");
-    cluster.lose(leader).await;
     let server = start.await.unwrap().expect("the newcomer starts");
     cluster.nodes.push(Node { config, server: Some(server) });
     let newcomer = cluster.nodes.len() - 1;
     cluster.wait_for_value(newcomer, "k49", &format!("49{value}")).await;
-    eventually("a write without the damaged member", async || {
-        cluster.try_put((leader + 1) % 3, "after").await.ok()
-    })
-    .await;
+    let repaired = cluster.nodes[leader].config.data_dir.join("member/repaired");
+    eventually("the repair", async || repaired.exists().then_some(())).await;
+}
+
+/// Asserts that a member sends its clients to the others.
+pub async fn assert_out_of_service(cluster: &Cluster, at: usize) {
+    let refusal = cluster.read(at, "a", true).await.unwrap_err();
+    assert_eq!(refusal.code(), Code::Unavailable);
+    assert!(refusal.message().contains("out of service"), "{refusal}");
 }
 
 /// Stops a member and opens its engine.
@@ -80,7 +82,7 @@ async fn falsify(cluster: &mut Cluster, at: usize) {
 #[tokio::test]
 async fn a_corrupt_member_stops_serving_until_it_is_repaired_from_a_peer() {
     const CORRUPT: &str = "etcdserver: corrupt cluster";
-    let mut cluster = Cluster::start(3);
+    let mut cluster = Cluster::start_with(3, |_, config| config.auto_repair = false);
     let wrong = cluster.follower().await;
     let other = (wrong + 1) % 3;
     cluster.put(other, "a", "1").await;
@@ -88,12 +90,12 @@ async fn a_corrupt_member_stops_serving_until_it_is_repaired_from_a_peer() {
 
     falsify(&mut cluster, wrong).await;
     cluster.start_again(&[wrong]);
-    let raised = [format!("memberID:{id} alarm:CORRUPT ")];
+    let raised = format!("memberID:{id} alarm:CORRUPT ");
     let what = "the corrupt member's alarm";
     for at in [other, wrong] {
-        eventually(what, async || (cluster.status(at).await.errors == raised).then_some(())).await;
+        eventually(what, async || cluster.status(at).await.errors.contains(&raised).then_some(())).await;
     }
-    assert_status(cluster.read(wrong, "a", true).await, Code::DataLoss, CORRUPT);
+    assert_out_of_service(&cluster, wrong).await;
     assert_status(cluster.try_put(other, "b").await, Code::DataLoss, CORRUPT);
     assert_eq!(cluster.get(other, "a").await.as_deref(), Some("1"));
     // The operator clears the alarm and thereby permits the repair.
@@ -110,6 +112,7 @@ async fn a_corrupt_member_stops_serving_until_it_is_repaired_from_a_peer() {
     assert!(refused.contains("found data inconsistency with peers"), "{refused}");
     // With `auto_repair` the repair needs no operator: the member serves as soon as its state is correct.
     config.auto_repair = true;
+    fs::remove_file(config.data_dir.join("member/repaired")).unwrap();
     cluster.start_again(&[wrong]);
     assert_eq!(cluster.get(wrong, "a").await.as_deref(), Some("2"));
     eventually("a write after the member repairs itself", async || cluster.try_put(wrong, "a").await.ok())
@@ -118,8 +121,10 @@ async fn a_corrupt_member_stops_serving_until_it_is_repaired_from_a_peer() {
 
 #[tokio::test]
 async fn the_periodic_check_finds_a_value_that_changed_on_disk() {
-    let mut cluster =
-        Cluster::start_with(3, |_, config| config.corrupt_check_time = Duration::from_millis(5));
+    let mut cluster = Cluster::start_with(3, |_, config| {
+        config.corrupt_check_time = Duration::from_millis(5);
+        config.auto_repair = false;
+    });
     let wrong = cluster.follower().await;
     let other = (wrong + 1) % 3;
     // A false alarm would make one of these writes fail.
@@ -148,7 +153,7 @@ async fn the_periodic_check_finds_a_value_that_changed_on_disk() {
         eventually("the alarm", async || cluster.status(at).await.errors.contains(&raised).then_some(()))
             .await;
     }
-    assert_status(cluster.read(wrong, "b", true).await, Code::DataLoss, "etcdserver: corrupt cluster");
+    assert_out_of_service(&cluster, wrong).await;
     let disarm = pb::AlarmRequest { action: 2, member_id: id, alarm: 2 };
     cluster.maintenance(other).await.alarm(disarm).await.unwrap();
     cluster.wait_for_value(wrong, "b", "right").await;

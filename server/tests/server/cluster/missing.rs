@@ -17,7 +17,7 @@ fn copy(from: &Path, to: &Path) {
 }
 
 #[tokio::test]
-async fn a_member_without_its_database_cannot_outvote_an_acknowledged_write() {
+async fn a_member_without_its_database_gets_an_acknowledged_write_back() {
     let mut cluster = Cluster::start(3);
     cluster.stop(2).await;
     cluster.leader().await;
@@ -25,10 +25,10 @@ async fn a_member_without_its_database_cannot_outvote_an_acknowledged_write() {
     cluster.lose(0).await;
     cluster.lose(1).await;
     fs::remove_dir_all(cluster.nodes[1].config.data_dir.join("member/db")).unwrap();
-    let text = refusal(&cluster, 1);
-    assert!(text.starts_with("database is missing"), "{text}");
-    cluster.start_again(&[2, 0]);
-    assert_eq!(cluster.get(2, "a").await.as_deref(), Some("1"));
+    cluster.start_again(&[1, 2, 0]);
+    for at in [1, 2] {
+        assert_eq!(cluster.get(at, "a").await.as_deref(), Some("1"));
+    }
 }
 
 #[tokio::test]

@@ -5,7 +5,7 @@ use std::time::Duration;
 use folkmoot_proto::etcdserverpb as pb;
 use tonic::{Code, Request};
 
-use super::support::{Cluster, eventually};
+use super::support::{Cluster, eventually, http_get};
 use crate::common::{assert_status, bytes, put_request, watch_key};
 
 const NO_LEADER: &str = "etcdserver: no leader";
@@ -26,18 +26,6 @@ fn needing_a_leader<T>(message: T) -> Request<T> {
     let mut request = Request::new(message);
     request.metadata_mut().insert("hasleader", "true".parse().expect("is ASCII"));
     request
-}
-
-/// Returns the response to a plain HTTP request: head and body.
-async fn http_get(cluster: &Cluster, at: usize, path: &str) -> String {
-    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-    let address = cluster.server(at).client_addr();
-    let mut stream = tokio::net::TcpStream::connect(address).await.expect("a connection");
-    let request = format!("GET {path} HTTP/1.1\r\nHost: test\r\nConnection: close\r\n\r\n");
-    stream.write_all(request.as_bytes()).await.expect("is sent");
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).await.expect("is text");
-    answer
 }
 
 #[tokio::test]

@@ -7,8 +7,8 @@ use folkmoot_proto::etcdserverpb as pb;
 use folkmoot_proto::etcdserverpb::auth_client::AuthClient;
 use tonic::Code;
 
-use super::damage::stopped_engine;
-use super::support::{Cluster, eventually};
+use super::damage::{assert_out_of_service, stopped_engine};
+use super::support::{Cluster, eventually, vitals};
 use crate::common::assert_status;
 
 /// The name of a key and of a role, and the bytes of a lease's id.
@@ -25,10 +25,7 @@ async fn scrubbed_cluster(count: usize) -> Cluster {
 }
 
 async fn scrub_status(cluster: &Cluster, at: usize) -> pb::ScrubStatus {
-    let mut request = tonic::Request::new(pb::StatusRequest {});
-    request.metadata_mut().insert("folkmoot-real-version", "1".parse().unwrap());
-    let status = cluster.maintenance(at).await.status(request).await.unwrap().into_inner();
-    status.vitals.unwrap().scrub.unwrap()
+    vitals(cluster, at).await.scrub.unwrap()
 }
 
 /// Waits for two ends of a pass, so that one pass lies wholly after the call.
@@ -41,7 +38,7 @@ async fn wait_for_a_pass(cluster: &Cluster, at: usize) {
 }
 
 /// Restarts the first member without the victim's rows in these families, and waits until it reports `damage`.
-async fn lose_rows(cluster: &mut Cluster, families: &[Family], damage: &str) -> pb::ScrubStatus {
+async fn lose_rows(cluster: &mut Cluster, families: &[Family], damage: &str) -> pb::DamageStatus {
     let engine = stopped_engine(cluster, 0).await;
     let mut rows = WriteBatch::new();
     for &family in families {
@@ -59,21 +56,26 @@ async fn lose_rows(cluster: &mut Cluster, families: &[Family], damage: &str) -> 
     drop(engine);
 
     cluster.start_again(&[0]);
-    eventually(damage, async || Some(scrub_status(cluster, 0).await).filter(|status| status.damage == damage))
+    eventually(damage, async || vitals(cluster, 0).await.damage.filter(|found| found.description == damage))
         .await
 }
 
 #[tokio::test]
-async fn a_member_reports_each_lost_row_until_it_is_repaired() {
-    let losses: [(&[Family], &str); 3] = [
+async fn a_member_that_has_lost_a_row_serves_no_client_until_it_is_repaired() {
+    let losses: [(&[Family], &str); 4] = [
         (&[Family::Rev], "a value of revision 2 is missing"),
         (&[Family::Rev, Family::Idx], "its keys differ from those of a majority"),
         (&[Family::Lease], "its leases differ from those of a majority"),
+        (&[Family::Sys], "its users and roles differ from those of a majority"),
     ];
     let mut cluster = scrubbed_cluster(3).await;
     for (families, damage) in losses {
         cluster.nodes[0].config.auto_repair = false;
         lose_rows(&mut cluster, families, damage).await;
+        eventually("the quarantine", async || vitals(&cluster, 0).await.corrupt.then_some(())).await;
+        cluster.stop(0).await;
+        cluster.start_again(&[0]);
+        assert_out_of_service(&cluster, 0).await;
         for intact in [1, 2] {
             wait_for_a_pass(&cluster, intact).await;
         }
@@ -84,38 +86,19 @@ async fn a_member_reports_each_lost_row_until_it_is_repaired() {
         cluster.start_again(&[0]);
         wait_for_a_pass(&cluster, 0).await;
         cluster.wait_for_value(0, VICTIM, "value").await;
+        std::fs::remove_file(cluster.nodes[0].config.data_dir.join("member/repaired")).unwrap();
     }
-}
-
-#[tokio::test]
-async fn a_member_with_damaged_users_and_roles_stops_serving_until_it_is_repaired() {
-    let mut cluster = scrubbed_cluster(3).await;
-    lose_rows(&mut cluster, &[Family::Sys], "its users and roles differ from those of a majority").await;
-
-    let member_id = cluster.id(0);
-    let raised = format!("memberID:{member_id} alarm:CORRUPT ");
-    for at in [0, 1] {
-        eventually("the alarm", async || cluster.status(at).await.errors.contains(&raised).then_some(()))
-            .await;
-    }
-    assert_status(cluster.read(0, VICTIM, true).await, Code::DataLoss, "etcdserver: corrupt cluster");
-
-    let action = pb::alarm_request::AlarmAction::Deactivate.into();
-    let disarm = pb::AlarmRequest { action, member_id, alarm: pb::AlarmType::Corrupt.into() };
-    cluster.maintenance(1).await.alarm(disarm).await.unwrap();
-    wait_for_a_pass(&cluster, 0).await;
 }
 
 #[tokio::test]
 async fn a_lone_member_keeps_its_report_across_a_restart_and_serves_on() {
     let mut cluster = scrubbed_cluster(1).await;
-    cluster.nodes[0].config.auto_repair = true;
     let found =
         lose_rows(&mut cluster, &[Family::Idx], "a key of revision 2 is missing from the index").await;
 
     cluster.stop(0).await;
     cluster.start_again(&[0]);
-    assert_eq!(scrub_status(&cluster, 0).await, found);
+    assert_eq!(vitals(&cluster, 0).await.damage, Some(found));
     cluster.put(0, "writes", "continue").await;
 }
 
@@ -148,7 +131,7 @@ async fn writes_leases_and_compactions_cause_no_report() {
         leases.lease_revoke(pb::LeaseRevokeRequest { id }).await.unwrap();
 
         let status = scrub_status(&cluster, 0).await;
-        assert_eq!(status.damage, "");
+        assert_eq!(vitals(&cluster, 0).await.damage, None);
         ends_of_passes.insert(status.passed_time_ms);
         (ends_of_passes.len() > PASSES).then_some(())
     })

@@ -148,20 +148,16 @@ fn last_segment(data_dir: &Path) -> std::path::PathBuf {
     files.pop().unwrap()
 }
 
-/// Changes the log of a stopped follower, and returns the error with which it refuses to start.
+/// Changes the log of a member that no other could repair, and returns the error with which it refuses to start.
 async fn refusal_with_log(change: impl FnOnce(&Path)) -> String {
-    let mut cluster = Cluster::start_with(3, |_, config| config.unsafe_no_fsync = false);
+    let mut cluster = Cluster::start_with(1, |_, config| config.unsafe_no_fsync = false);
     for number in 0..20 {
         cluster.put(0, &format!("k{number}"), &"v".repeat(1000)).await;
     }
-    let at = cluster.follower().await;
-    cluster.wait_for_value(at, "k19", &"v".repeat(1000)).await;
-    cluster.lose(at).await;
-    let config = cluster.nodes[at].config.clone();
+    cluster.lose(0).await;
+    let config = cluster.nodes[0].config.clone();
     change(&last_segment(&config.data_dir));
-    let text = refusal(config);
-    cluster.put((at + 1) % 3, "a", "1").await;
-    text
+    refusal(config)
 }
 
 /// Returns the middle of the written part of a segment.
@@ -170,7 +166,7 @@ fn middle(log: &[u8]) -> usize {
 }
 
 #[tokio::test]
-async fn a_log_corrupt_in_the_middle_is_refused_and_the_cluster_continues() {
+async fn a_log_corrupt_in_the_middle_is_refused_by_a_lone_member() {
     let text = refusal_with_log(|segment| {
         let mut log = fs::read(segment).unwrap();
         // Corrupt a whole range, because a single flipped byte could land in the padding between frames.
@@ -185,7 +181,7 @@ async fn a_log_corrupt_in_the_middle_is_refused_and_the_cluster_continues() {
 }
 
 #[tokio::test]
-async fn a_truncated_log_is_refused_and_the_cluster_continues() {
+async fn a_truncated_log_is_refused_by_a_lone_member() {
     let text = refusal_with_log(|segment| {
         let log = fs::read(segment).unwrap();
         fs::write(segment, &log[..middle(&log)]).unwrap();

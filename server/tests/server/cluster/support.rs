@@ -313,3 +313,22 @@ impl Cluster {
         .await
     }
 }
+
+/// Returns the response to a plain HTTP request: head and body.
+pub async fn http_get(cluster: &Cluster, at: usize, path: &str) -> String {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    let address = cluster.server(at).client_addr();
+    let mut stream = tokio::net::TcpStream::connect(address).await.expect("a connection");
+    let request = format!("GET {path} HTTP/1.1\r\nHost: test\r\nConnection: close\r\n\r\n");
+    stream.write_all(request.as_bytes()).await.expect("is sent");
+    let mut answer = String::new();
+    stream.read_to_string(&mut answer).await.expect("is text");
+    answer
+}
+
+pub async fn vitals(cluster: &Cluster, at: usize) -> pb::Vitals {
+    let mut request = tonic::Request::new(pb::StatusRequest {});
+    request.metadata_mut().insert("folkmoot-real-version", "1".parse().unwrap());
+    let status = cluster.maintenance(at).await.status(request).await.unwrap().into_inner();
+    status.vitals.unwrap()
+}

@@ -38,10 +38,14 @@ impl Verdict {
 pub enum Check {
     NoQuorum,
     Alarm,
+    NoSpace,
     DataDiffers,
     MemoryFull,
     OtherCluster,
     Damaged,
+    Quarantined,
+    DiskFull,
+    MemberWaiting,
     MemberDown,
     MemberStalled,
     CatchingUp,
@@ -64,6 +68,7 @@ pub enum Check {
     Versions,
     Settings,
     ScrubOverdue,
+    Repaired,
     Unchecked,
     Unfinalized,
     Fragmentation,
@@ -76,6 +81,7 @@ impl Check {
         match self {
             Self::NoQuorum
             | Self::Alarm
+            | Self::NoSpace
             | Self::DataDiffers
             | Self::MemoryFull
             | Self::OtherCluster
@@ -173,6 +179,11 @@ impl Advice {
     /// Adds a command that changes the cluster. It is shown after the first step, and below its condition.
     pub fn with_remedy(self, condition: impl Into<String>, command: impl Into<String>) -> Self {
         Self { remedy: Some(Remedy { condition: condition.into(), command: command.into() }), ..self }
+    }
+
+    /// Removes the command that changes the cluster.
+    pub fn drop_remedy(&mut self) {
+        self.remedy = None;
     }
 
     /// Returns whether the cluster is sound despite this advice.

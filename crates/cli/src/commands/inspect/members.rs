@@ -20,9 +20,10 @@ use crate::context::Context;
 use crate::failure::{Failure, Result};
 
 type Finding<T> = std::result::Result<T, String>;
+type Contact = std::result::Result<ReachableMember, Unreached>;
 
 /// A request for the status at one of `--endpoints`.
-type Attempt<'a> = Shared<LocalBoxFuture<'a, Result<ReachableMember>>>;
+type Attempt<'a> = Shared<LocalBoxFuture<'a, Contact>>;
 
 /// Time for which `--endpoints` alone are tried for a member, before the URLs that it advertises.
 const HEAD_START: Duration = Duration::from_millis(250);
@@ -47,6 +48,8 @@ pub struct MemberReport {
     pub is_unknown: bool,
     /// Whether it was far behind, and has applied more of the log since.
     pub is_advancing: bool,
+    /// Whether its process is waiting to start, and has sent the reason instead of a status.
+    pub is_waiting: bool,
 }
 
 /// A member that responds.
@@ -56,6 +59,20 @@ struct ReachableMember {
     status: StatusResponse,
     /// `None` if the status comes from elsewhere.
     client: Option<Client>,
+}
+
+/// The reason why an endpoint returns no status.
+#[derive(Clone)]
+struct Unreached {
+    failure: Failure,
+    /// Whether the reason comes from a process that is waiting there.
+    is_waiting: bool,
+}
+
+impl From<Failure> for Unreached {
+    fn from(failure: Failure) -> Self {
+        Self { failure, is_waiting: false }
+    }
 }
 
 impl MemberReport {
@@ -69,6 +86,7 @@ impl MemberReport {
             clients: Vec::new(),
             is_unknown: false,
             is_advancing: false,
+            is_waiting: false,
         }
     }
 
@@ -93,9 +111,14 @@ impl MemberReport {
         self.status().ok()?.vitals.as_ref()
     }
 
-    /// Returns a client for this member alone, if it has responded.
+    /// Returns whether the member serves no clients because of damage. Its revision and its indexes then mean nothing.
+    pub fn is_quarantined(&self) -> bool {
+        self.vitals().is_some_and(|vitals| vitals.corrupt)
+    }
+
+    /// Returns a client for this member alone, if it has responded and serves clients.
     pub fn client(&self) -> Option<&Client> {
-        self.reached.as_ref().ok()?.client.as_ref()
+        self.reached.as_ref().ok()?.client.as_ref().filter(|_| !self.is_quarantined())
     }
 
     /// Returns whether the member counts for the quorum.
@@ -140,10 +163,8 @@ pub enum Stray {
 /// No endpoint returns the member list, or an endpoint is invalid.
 pub async fn reach(context: &Context, deadline: Instant) -> Result<Cluster> {
     let given = before(deadline, endpoints(context, Scope::Given)).await?;
-    let attempts: Vec<Attempt<'_>> = given
-        .iter()
-        .map(|endpoint| before(deadline, connect(context, endpoint)).boxed_local().shared())
-        .collect();
+    let attempts: Vec<Attempt<'_>> =
+        given.iter().map(|endpoint| connect(context, endpoint, deadline).boxed_local().shared()).collect();
 
     let requests = attempts.iter().map(|attempt| member_list(attempt.clone(), deadline).boxed_local());
     let list = match first_success(requests.collect()).await {
@@ -155,13 +176,15 @@ pub async fn reach(context: &Context, deadline: Instant) -> Result<Cluster> {
     let cluster_id = list.header.unwrap_or_default().cluster_id;
     let members = list.members.into_iter().map(async |member| {
         let reached = reach_member(context, cluster_id, &member, &attempts, deadline).await;
-        MemberReport::new(member, reached.map_err(reason))
+        let is_waiting = reached.as_ref().is_err_and(|unreached| unreached.is_waiting);
+        let reached = reached.map_err(|unreached| reason(unreached.failure));
+        MemberReport { is_waiting, ..MemberReport::new(member, reached) }
     });
     let (members, responses) = tokio::join!(join_all(members), join_all(attempts.clone()));
 
     let mut cluster = Cluster::new(members);
     for (endpoint, response) in given.iter().cloned().zip(responses) {
-        match response {
+        match response.map_err(|unreached| unreached.failure) {
             // An endpoint of a listed member is no stray.
             Ok(reached) if cluster.members.iter().any(|report| reached.is(cluster_id, &report.member)) => {}
             Ok(_) => cluster.strays.push(Stray::Foreign { endpoint }),
@@ -174,7 +197,7 @@ pub async fn reach(context: &Context, deadline: Instant) -> Result<Cluster> {
 
 /// Explains why no endpoint has returned the member list. `last` is the failure that came last.
 fn nothing_checked(context: &Context, attempts: &[Attempt<'_>], last: &Failure) -> Failure {
-    let failures = || attempts.iter().filter_map(|attempt| attempt.peek()?.as_ref().err());
+    let failures = || attempts.iter().filter_map(|attempt| Some(&attempt.peek()?.as_ref().err()?.failure));
     if let Some(usage) = failures().find(|failure| failure.is_usage()) {
         return usage.clone();
     }
@@ -192,13 +215,16 @@ fn nothing_checked(context: &Context, attempts: &[Attempt<'_>], last: &Failure) 
 }
 
 async fn member_list(attempt: Attempt<'_>, deadline: Instant) -> Result<MemberListResponse> {
-    let client = attempt.await?.client.expect("has connected");
+    let reached = attempt.await.map_err(|unreached| unreached.failure)?;
+    let client = reached.client.expect("has connected");
     // A serializable read also works without a leader.
     before(deadline, client.messages().member_list(MemberListRequest { linearizable: false })).await
 }
 
 /// Returns the first success, or else the last failure; `None` without requests.
-async fn first_success<T>(requests: Vec<LocalBoxFuture<'_, Result<T>>>) -> Option<Result<T>> {
+async fn first_success<T, E>(
+    requests: Vec<LocalBoxFuture<'_, std::result::Result<T, E>>>,
+) -> Option<std::result::Result<T, E>> {
     if requests.is_empty() {
         return None;
     }
@@ -213,11 +239,14 @@ async fn reach_member(
     member: &Member,
     attempts: &[Attempt<'_>],
     deadline: Instant,
-) -> Result<ReachableMember> {
+) -> Contact {
     // Members that all advertise localhost or one load balancer would otherwise respond for each other.
-    let identify = |response: Result<ReachableMember>| match response? {
+    let identify = |response: Contact| match response? {
         reached if reached.is(cluster_id, member) => Ok(reached),
-        reached => Err(Failure::new(format!("client URL leads to another member url={}", reached.endpoint))),
+        reached => {
+            let problem = format!("client URL leads to another member url={}", reached.endpoint);
+            Err(Unreached::from(Failure::new(problem)))
+        }
     };
     let given = attempts.iter().map(|attempt| attempt.clone().map(identify).boxed_local());
     let given = first_success(given.collect()).shared();
@@ -226,30 +255,47 @@ async fn reach_member(
         return Ok(reached);
     }
 
-    let advertised = member
-        .client_urls
-        .iter()
-        .map(|url| before(deadline, connect(context, url)).map(identify).boxed_local());
+    let advertised =
+        member.client_urls.iter().map(|url| connect(context, url, deadline).map(identify).boxed_local());
     let advertised = first_success(advertised.collect()).shared();
     tokio::select! {
         Some(Ok(reached)) = given => Ok(reached),
         Some(Ok(reached)) = advertised.clone() => Ok(reached),
         // Both have failed. The shared future returns its failure again.
-        else => advertised.await.unwrap_or_else(|| Err(Failure::new("no client URL published"))),
+        else => advertised.await.unwrap_or_else(|| Err(Failure::new("no client URL published").into())),
     }
 }
 
-/// Requests the status at `endpoint`. Fails with the reason of an empty member that waits there.
-async fn connect(context: &Context, endpoint: &str) -> Result<ReachableMember> {
+/// Requests the status at `endpoint`. Fails with the reason of a member that waits there.
+async fn connect(context: &Context, endpoint: &str, deadline: Instant) -> Contact {
     // The client retries a waiting member until the deadline, so this query can't come after its failure.
     let waits = async {
         tokio::time::sleep(HEAD_START).await;
         waiting::reason(&context.connect, endpoint).await
     };
     tokio::select! {
-        reached = request_status(context, endpoint) => reached,
-        Some(reason) = waits => Err(Failure::new(reason)),
+        reached = before(deadline, request_status(context, endpoint)) => Ok(reached?),
+        Some(reason) = waits => Err(Unreached { failure: Failure::new(reason), is_waiting: true }),
+        Some(reached) = status_out_of_service(context, endpoint) => Ok(reached),
     }
+}
+
+/// Returns the status of a member that is out of service. The login has to go through the other `--endpoints`.
+async fn status_out_of_service(context: &Context, endpoint: &str) -> Option<ReachableMember> {
+    context.connect.credentials.as_ref()?;
+    tokio::time::sleep(HEAD_START).await;
+
+    let mut options = context.connect.clone();
+    options.endpoints.retain(|given| given != endpoint);
+    if options.endpoints.is_empty() {
+        return None;
+    }
+    options.endpoints.push(endpoint.to_owned());
+
+    let client = options.store().await.ok()?;
+    let status = client.messages().status_with_real_version(endpoint).await.ok()?;
+    let is_out = !status.vitals.as_ref()?.out_of_service.is_empty();
+    is_out.then(|| ReachableMember { endpoint: endpoint.to_owned(), status, client: Some(client) })
 }
 
 async fn request_status(context: &Context, endpoint: &str) -> Result<ReachableMember> {
@@ -280,6 +326,22 @@ pub async fn examine(cluster: &mut Cluster, revision: i64, with_hash: bool, dead
     join_all(examinations).await;
 }
 
+/// Updates the status of the members that have found damage since they reported it.
+pub async fn look_for_new_damage(cluster: &mut Cluster, deadline: Instant) {
+    let requests = cluster.members.iter_mut().map(|member| async move {
+        let Ok(ReachableMember { endpoint, status, client: Some(client) }) = &mut member.reached else {
+            return;
+        };
+        let Ok(later) = before(deadline, client.messages().status_with_real_version(endpoint)).await else {
+            return;
+        };
+        if later.vitals.as_ref().is_some_and(|vitals| vitals.damage.is_some() || vitals.repairs > 0) {
+            status.vitals = later.vitals;
+        }
+    });
+    join_all(requests).await;
+}
+
 /// Returns whether a member applies more of the log within [`ADVANCE_WITHIN`].
 async fn advances(member: Option<ReachableMember>, deadline: Instant) -> bool {
     let Some(ReachableMember { endpoint, status, client: Some(client) }) = member else { return false };
@@ -305,6 +367,11 @@ async fn probe(client: &Client) -> folkmoot_client::Result<()> {
 impl MemberReport {
     /// Fills in `probe`, `keys`, `hash` and `clients`. Does nothing for a member without a connection.
     async fn read_state(&mut self, revision: i64, with_hash: bool, deadline: Instant) {
+        if self.is_quarantined() {
+            self.keys = Err("damaged".into());
+            return;
+        }
+
         let Ok(ReachableMember { endpoint, status, client: Some(client) }) = &self.reached else { return };
         let all = Get::new(Keys::all()).count_only().serializable().at_revision(revision);
         let keys = before(deadline, client.get(all).into_future());

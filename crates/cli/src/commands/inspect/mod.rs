@@ -6,6 +6,7 @@
 //! - A fact that a check needs and lacks is a problem, unless a flag has excluded the check.
 //! - The first command of each piece of advice changes neither keys, members nor alarms.
 //! - No advice treats a member as lost while there is evidence that it is running.
+//! - While nothing commits, the only change that advice offers is the one that restores a quorum.
 
 use std::time::Duration;
 
@@ -36,6 +37,8 @@ use sample::Sample;
 const STATUS_SHARE: f64 = 0.4;
 /// Part of `--command-timeout` after which all requests end. The rest is for the start and the output.
 const REQUESTS_SHARE: f64 = 0.8;
+/// Part of `--command-timeout` for a second status, which follows a failed read.
+const RECHECK_SHARE: f64 = 0.05;
 
 /// Check whether the cluster is sound
 ///
@@ -121,6 +124,11 @@ impl InspectArgs {
             sampling,
             problems_of_applications(surveyor, deadline),
         );
+
+        // These reads may be the first to meet damaged data.
+        if sample.is_err() || cluster.members.iter().any(|member| matches!(member.hash, Some(Err(_)))) {
+            members::look_for_new_damage(&mut cluster, deadline_at(context, RECHECK_SHARE)).await;
+        }
 
         let mut advice = cluster.advice();
         // A member can fail after it has reported its status.

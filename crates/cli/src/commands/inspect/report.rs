@@ -216,8 +216,8 @@ fn backup_line(backup: BackupStatus) -> String {
 fn scrub_line(members: &[MemberReport]) -> Option<String> {
     let describe = |member: &MemberReport| {
         let state = match &member.vitals()?.scrub {
+            _ if member.vitals()?.damage.is_some() => "reports damage".to_owned(),
             None => "is not scrubbed".to_owned(),
-            Some(scrub) if !scrub.damage.is_empty() => "reports damage".to_owned(),
             Some(scrub) if scrub.passed_time_ms == 0 => "has no result yet".to_owned(),
             Some(scrub) if scrub.skipped_slices > 0 => {
                 let time = list::time(Some(scrub.passed_time_ms));
@@ -257,11 +257,14 @@ fn lag(status: &StatusResponse, last_index: u64) -> u64 {
 fn member_row(member: &MemberReport, last_index: u64) -> [String; 12] {
     let unknown = String::new;
     let Ok(status) = member.status() else {
-        let mut known = [member.label(), member.endpoint(), "no response".to_owned()].into_iter();
+        let state = if member.is_waiting { "waiting" } else { "no response" };
+        let mut known = [member.label(), member.endpoint(), state.to_owned()].into_iter();
         return std::array::from_fn(|_| known.next().unwrap_or_else(unknown));
     };
 
     let hash = member.hash.as_ref().and_then(|hash| hash.as_ref().ok());
+    let lowered_quota = member.vitals().and_then(|vitals| vitals.lowered_quota_bytes);
+    let quota = lowered_quota.map_or(status.db_size_quota, u64::cast_signed);
     [
         member.label(),
         member.endpoint(),
@@ -272,7 +275,7 @@ fn member_row(member: &MemberReport, last_index: u64) -> [String; 12] {
         hash.map_or_else(unknown, |hash| format!("{:08x}", hash.hash)),
         size(status.db_size),
         size(status.db_size_in_use),
-        if status.db_size_quota > 0 { size(status.db_size_quota) } else { unknown() },
+        if quota > 0 { size(quota) } else { unknown() },
         status.raft_term.to_string(),
         lag(status, last_index).to_string(),
     ]
@@ -312,8 +315,13 @@ fn member_document(member: &MemberReport, last_index: u64, snapshot: Option<&Sna
             "passed_time_ms": scrub.passed_time_ms,
             "percent": scrub.percent,
             "skipped_slices": scrub.skipped_slices,
-            "damage": scrub.damage,
-            "damage_time_ms": scrub.damage_time_ms,
+        });
+    }
+    if let Some(damage) = member.vitals().and_then(|vitals| vitals.damage.as_ref()) {
+        document["damage"] = value!({
+            "description": damage.description,
+            "since_ms": damage.since_ms,
+            "repair": damage.repair().as_str_name(),
         });
     }
     document

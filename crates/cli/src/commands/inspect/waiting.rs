@@ -1,4 +1,4 @@
-//! Asks an empty member what it is waiting for. It accepts no gRPC yet, but answers any GET with its reason.
+//! Asks a starting member what it is waiting for. It accepts no gRPC yet, but answers any GET with its reason.
 
 use folkmoot_server::http::WAITING_PREFIX;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};

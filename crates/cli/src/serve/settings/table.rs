@@ -172,7 +172,7 @@ settings! {
             |config, text| text_into(&mut config.auto_compaction_mode, text);
         "auto-compaction-retention" "AMOUNT" "0" "History to keep: a duration, a number of hours, or a number of revisions; 0 keeps all" =>
             |config, text| text_into(&mut config.auto_compaction_retention, text);
-        "compact-near-quota" SWITCH "true, but false under the name etcd" "Near the quota, compact the oldest history, reclaim its space, and slow down its heavy writers"
+        "compact-near-quota" SWITCH "true, but false under the name etcd" "Near the quota or a full volume, compact the oldest history, reclaim its space, and slow down its heavy writers"
             differs "not in etcd" =>
             |config, text| switch_into(config.compact_near_quota.get_or_insert_default(), text);
         "compaction-batch-limit" "N" "0" "Rows to examine per step of a compaction, fewer if they are large and clients write; 0 is 1000" =>
@@ -406,7 +406,7 @@ settings! {
         "feature-gates" "NAME=BOOL,..." "" "Feature gates, with etcd's names, such as InitialCorruptCheck=true"
             differs "only InitialCorruptCheck, CompactHashCheck and LeaseCheckpoint have an effect" =>
             |config, text| config.feature_gates.set_from(text);
-        "auto-repair" SWITCH "false" "Replace a corrupt state with the leader's automatically, without an alarm" differs "not in etcd" =>
+        "auto-repair" SWITCH "true" "Replace damaged data with the leader's while a majority is intact, at most once a day" differs "not in etcd" =>
             |config, text| switch_into(&mut config.auto_repair, text);
         "scrub-interval" DURATION "6h" "Pause between two passes of the scrub, which slowly checks the stored data; 0 disables it" differs "not in etcd" =>
             |config, text| duration_into(&mut config.scrub_interval, text);

@@ -2,13 +2,17 @@
 
 use std::collections::BTreeSet;
 
+use folkmoot_proto::etcdserverpb::damage_status::Repair;
 use folkmoot_proto::etcdserverpb::{AlarmMember, AlarmType, HashKvResponse, Vitals};
+use folkmoot_server::describe_repair;
 
 use super::quorum::excessive_lag;
-use super::space::{COMPACTION_CONDITION, free_space};
+use super::space::{COMPACTION_CONDITION, free_space, refused_snapshot};
 use super::{Advice, Check, Cluster, FirstStep, MemberReport};
 use crate::output::list;
 
+/// A repair is reported for a day, as by the alert.
+const REPAIR_REPORTED_MS: i64 = 24 * 3600 * 1000;
 const DISARM: &str = "folkmoot alarm disarm";
 
 pub(super) fn check(cluster: &Cluster) -> Vec<Advice> {
@@ -17,10 +21,29 @@ pub(super) fn check(cluster: &Cluster) -> Vec<Advice> {
     // A member that is still behind lacks the revision of the hash, and has a report of its own.
     let up_to_date = cluster.members.iter().filter(|member| member.commits() || !cluster.is_behind(member));
     all.extend(up_to_date.filter_map(without_hash));
-    all.extend(cluster.members.iter().filter_map(|member| scrubbed(cluster, member)));
+    all.extend(cluster.members.iter().filter_map(|member| damaged(cluster, member)));
 
     for (member, vitals) in cluster.vitals() {
         let label = member.label();
+        if vitals.repairs > 0 && vitals.time_ms.saturating_sub(vitals.repaired_time_ms) < REPAIR_REPORTED_MS {
+            let time = list::time(Some(vitals.repaired_time_ms));
+            let problem = format!(
+                "{label} repaired damaged data at {time}: check its disk, and replace the member if that is failing"
+            );
+            all.push(Advice::new(Check::Repaired, problem, cluster.status_of_all()));
+        }
+        if vitals.damage.is_some() {
+            // Its report explains the rest.
+            continue;
+        }
+
+        if vitals.scrub.as_ref().is_some_and(|scrub| scrub.overdue) {
+            let problem = format!(
+                "the scrub of {label} has run for more than two days, so damage may go unnoticed: check its disk, and \
+                 that a majority is intact"
+            );
+            all.push(Advice::new(Check::ScrubOverdue, problem, cluster.status_of_all()));
+        }
         if vitals.corrupt {
             let problem =
                 format!("the state of {label} differs from the others, so it serves no client: read its log");
@@ -39,38 +62,40 @@ pub(super) fn check(cluster: &Cluster) -> Vec<Advice> {
     all
 }
 
-/// Reports a member whose scrub has found damage, or does not end.
-fn scrubbed(cluster: &Cluster, member: &MemberReport) -> Option<Advice> {
-    let scrub = member.vitals()?.scrub.as_ref()?;
+/// Reports a member that has found damage, with the state of its repair.
+fn damaged(cluster: &Cluster, member: &MemberReport) -> Option<Advice> {
+    let vitals = member.vitals()?;
+    let damage = vitals.damage.as_ref()?;
     let label = member.label();
-    if scrub.damage.is_empty() {
-        let problem = format!(
-            "the scrub of {label} has run for more than two days, so damage may go unnoticed: check its disk, and \
-             that a majority is intact"
-        );
-        return scrub.overdue.then(|| Advice::new(Check::ScrubOverdue, problem, cluster.status_of_all()));
+
+    let (mut action, first_step) = way_to_repair(cluster, damage.repair());
+    if damage.repair() == Repair::Running && refused_snapshot(cluster, member).is_some() {
+        action = "its repair is waiting for disk space";
     }
 
-    let (action, first_step) = way_to_repair(cluster);
-    let since = list::time(Some(scrub.damage_time_ms));
-    let last_pass = match scrub.passed_time_ms {
+    let since = list::time(Some(damage.since_ms));
+    let last_pass = match vitals.scrub.as_ref().map_or(0, |scrub| scrub.passed_time_ms) {
         0 => "has never passed".to_owned(),
         time_ms => format!("last passed at {}", list::time(Some(time_ms))),
     };
     let problem = format!(
-        "the scrub has reported damage on {label} since {since} ({}), and {last_pass}: {action}",
-        scrub.damage
+        "found damage on {label} at {since} ({}), and its scrub {last_pass}; {action}",
+        damage.description
     );
-    Some(Advice::new(Check::Damaged, problem, first_step))
+
+    let has_intact_majority = cluster.has_majority(|voter| voter.vitals().is_some_and(is_intact));
+    let is_contained = member.is_quarantined() && has_intact_majority;
+    let check = if is_contained { Check::Quarantined } else { Check::Damaged };
+    Some(Advice::new(check, problem, first_step))
 }
 
 /// Returns whether a member reports neither corruption nor damage.
 pub(super) fn is_intact(vitals: &Vitals) -> bool {
-    !vitals.corrupt && vitals.scrub.iter().all(|scrub| scrub.damage.is_empty())
+    !vitals.corrupt && vitals.damage.is_none()
 }
 
 /// Returns what to do about a damaged member, which depends on the voters that are still intact.
-fn way_to_repair(cluster: &Cluster) -> (&'static str, FirstStep) {
+fn way_to_repair(cluster: &Cluster, repair: Repair) -> (&'static str, FirstStep) {
     let voters = || cluster.members.iter().filter(|member| member.is_voter());
     // A restore of a member that is far behind would lose the writes that it lacks.
     let (intact, behind): (Vec<_>, Vec<_>) = voters()
@@ -78,8 +103,7 @@ fn way_to_repair(cluster: &Cluster) -> (&'static str, FirstStep) {
         .partition(|member| excessive_lag(cluster, member).is_none());
 
     let action = if intact.len() > voters().count() / 2 {
-        "save a snapshot of an intact member, check the disk, and restart this one with --auto-repair; replace it if \
-         it does not start"
+        describe_repair(repair)
     } else if voters().any(|member| member.status().is_err()) {
         "keep it running, and start the other members first; if one runs and waits for a snapshot, see docs/scrub.md"
     } else if voters().count() == 1 {
@@ -173,8 +197,7 @@ fn different(cluster: &Cluster) -> Option<Advice> {
 fn without_hash(member: &MemberReport) -> Option<Advice> {
     let reason = member.hash.as_ref()?.as_ref().err()?;
     // The report of the damage already explains the failure.
-    let scrub = member.vitals().and_then(|vitals| vitals.scrub.as_ref());
-    if scrub.is_some_and(|scrub| !scrub.damage.is_empty()) {
+    if member.vitals().is_some_and(|vitals| !is_intact(vitals)) {
         return None;
     }
 

@@ -56,22 +56,33 @@ impl Cluster {
         ];
         let mut all: Vec<_> = checks.iter().flat_map(|check| check(self)).collect();
         all.sort_by_key(|advice| advice.check);
+
+        // The other remedies have to wait until the cluster commits again.
+        if let [first, others @ ..] = all.as_mut_slice()
+            && first.check == Check::NoQuorum
+        {
+            others.iter_mut().for_each(Advice::drop_remedy);
+        }
         all
     }
 
     /// Returns the highest revision that every responding member has reached. Members that are far behind don't count,
     /// because the others may have compacted their revision.
     pub fn revision(&self) -> i64 {
-        let revisions = self
-            .statuses()
-            .filter_map(|(member, status)| Some((self.is_behind(member), status.header?.revision)));
+        let revisions = self.statuses().filter_map(|(member, status)| {
+            Some((self.is_behind(member) || member.is_quarantined(), status.header?.revision))
+        });
         // If all are behind, they all count.
         revisions.min().map_or(0, |(_, revision)| revision)
     }
 
-    /// Returns whether a member lagged far behind or was receiving a snapshot when the statuses were taken.
+    /// Returns whether a member lagged far behind, was receiving a snapshot or was out of service when the statuses
+    /// were taken.
     pub fn is_behind(&self, member: &MemberReport) -> bool {
-        quorum::excessive_lag(self, member).is_some() || self.snapshot_to(member).is_some()
+        let is_out_of_service = member.vitals().is_some_and(|vitals| !vitals.out_of_service.is_empty());
+        is_out_of_service
+            || quorum::excessive_lag(self, member).is_some()
+            || self.snapshot_to(member).is_some()
     }
 
     /// Returns the snapshot that a member is receiving. The sender reports it too, which matters because a member
@@ -93,7 +104,13 @@ impl Cluster {
             Some(leader) => leader.vitals().is_some_and(sees_member),
             None => self.vitals().any(|(_, vitals)| sees_member(vitals)),
         };
-        member.status().is_ok() || is_connected || self.snapshot_to(member).is_some()
+        member.status().is_ok() || member.is_waiting || is_connected || self.snapshot_to(member).is_some()
+    }
+
+    /// Returns whether a majority of the voters meets `condition`.
+    fn has_majority(&self, condition: impl Fn(&MemberReport) -> bool) -> bool {
+        let voters = || self.members.iter().filter(|member| member.is_voter());
+        voters().filter(|voter| condition(voter)).count() > voters().count() / 2
     }
 
     /// Returns the highest Raft log index that any member reports.

@@ -14,12 +14,18 @@ pub(super) fn check(cluster: &Cluster) -> Vec<Advice> {
 
     for member in &cluster.members {
         all.extend(disconnected(cluster, member));
+        if super::space::is_out_of_service(cluster, member) {
+            continue;
+        }
         if let Some(advice) = catching_up(cluster, member) {
             all.push(advice);
             continue;
         }
+        if member.is_quarantined() {
+            continue;
+        }
 
-        all.extend(silent(cluster, member, can_commit));
+        all.extend(silent(cluster, member));
         if can_commit {
             all.extend(stalled(cluster, member).or_else(|| learner(member)));
         }
@@ -58,13 +64,40 @@ fn no_quorum(cluster: &Cluster) -> Option<Advice> {
     }
 
     // A member without a leader reports the id 0.
-    let problem = if cluster.statuses().map(|(_, status)| status.leader).max() == Some(0) {
-        "the cluster has no leader and accepts no writes: check the connections between the members".into()
+    let symptom = if cluster.statuses().map(|(_, status)| status.leader).max() == Some(0) {
+        "the cluster has no leader and accepts no writes".into()
     } else {
         let reason = cluster.members.iter().find_map(probe_failure)?;
-        format!("no member commits a request ({reason}): check their disks, and the connections between them")
+        format!("no member commits a request ({reason})")
+    };
+
+    // Guess only if the known obstacles don't explain it.
+    let problem = if cluster.has_majority(|voter| obstacle(cluster, voter).is_none()) {
+        format!("{symptom}: check the connections between the members, and their disks")
+    } else {
+        let causes =
+            voters().filter_map(|voter| Some(format!("{} {}", voter.label(), obstacle(cluster, voter)?)));
+        let causes = Vec::from_iter(causes).join(" and ");
+        format!("{symptom}, because {causes}: follow the advice for each of them")
     };
     Some(Advice::new(Check::NoQuorum, problem, cluster.status_of_all()))
+}
+
+/// Returns the known state that can keep a voter from taking part in commits.
+fn obstacle(cluster: &Cluster, voter: &MemberReport) -> Option<&'static str> {
+    if voter.is_quarantined() {
+        Some("is damaged")
+    } else if super::space::is_full(cluster, voter) {
+        Some("has a full disk")
+    } else if voter.is_waiting {
+        Some("is waiting to start")
+    } else if catching_up(cluster, voter).is_some() {
+        Some("has not caught up")
+    } else if !voter.is_unknown && !cluster.is_running(voter) {
+        Some("does not respond")
+    } else {
+        None
+    }
 }
 
 /// Returns why the test request through a member has failed; `None` if it has passed or was not sent.
@@ -72,7 +105,7 @@ fn probe_failure(member: &MemberReport) -> Option<&String> {
     member.probe.as_ref()?.as_ref().err()
 }
 
-/// Reports a member that is receiving a snapshot, or is working through a long log. Both only need time.
+/// Reports a member that is receiving a snapshot, or is working through the log. Both only need time.
 fn catching_up(cluster: &Cluster, member: &MemberReport) -> Option<Advice> {
     let label = member.label();
     let problem = if let Some(transfer) = cluster.snapshot_to(member) {
@@ -85,26 +118,38 @@ fn catching_up(cluster: &Cluster, member: &MemberReport) -> Option<Advice> {
             transfer.bytes.saturating_mul(100) / transfer.total_bytes.max(1),
             list::time(Some(transfer.started_time_ms))
         )
-    } else if member.is_advancing && !member.commits() {
-        let lag = excessive_lag(cluster, member)?;
+    } else if member.is_advancing
+        && !member.commits()
+        && let Some(lag) = excessive_lag(cluster, member)
+    {
         format!(
             "{label} lags {lag} log entries behind, and is applying them: wait, and check its disk and its network if \
              the lag grows"
         )
     } else {
-        return None;
+        // Damage and a full disk, the other reasons to be out of service, have their own advice.
+        let vitals = member.vitals().filter(|vitals| !vitals.out_of_service.is_empty() && !vitals.corrupt)?;
+        let since = list::time(Some(vitals.out_of_service_since_ms));
+        format!("{label} has been out of service since {since}, and returns once it has caught up: wait")
     };
     Some(Advice::new(Check::CatchingUp, problem, FirstStep::Inspect))
 }
 
 /// Reports a member that does not respond, unless it merely could not be queried from here.
-fn silent(cluster: &Cluster, member: &MemberReport, can_commit: bool) -> Option<Advice> {
+fn silent(cluster: &Cluster, member: &MemberReport) -> Option<Advice> {
     if member.is_unknown {
         return None;
     }
     let reason = member.status().err()?;
 
     let label = member.label();
+    if member.is_waiting {
+        let problem = format!(
+            "{label} is running, but can't serve yet ({reason}): it continues by itself once that is resolved; if it's \
+             waiting for its disk, free some space or make it writable"
+        );
+        return Some(Advice::new(Check::MemberWaiting, problem, FirstStep::Inspect));
+    }
     if cluster.is_running(member) {
         let problem = format!(
             "{label} does not respond ({reason}), but is connected to its peers: if its log shows that it's starting \
@@ -124,10 +169,6 @@ fn silent(cluster: &Cluster, member: &MemberReport, can_commit: bool) -> Option<
         Advice::new(Check::MemberDown, problem, FirstStep::Status(member.endpoint()))
     };
 
-    // A removal needs a quorum.
-    if !can_commit {
-        return Some(advice);
-    }
     let condition = format!("Only if {label} is lost for good, remove it; it cannot return afterwards");
     Some(advice.with_remedy(condition, format!("folkmoot member remove {:x}", member.member.id)))
 }

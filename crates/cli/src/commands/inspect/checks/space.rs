@@ -1,11 +1,11 @@
 //! Checks disks, quotas, memory and the other limits. The thresholds are those of the alerts.
 
-use folkmoot_proto::etcdserverpb::{StatusResponse, Vitals};
+use folkmoot_proto::etcdserverpb::{RefusedSnapshot, StatusResponse, Vitals};
 
 use super::data::hashes;
-use super::{Advice, Check, Cluster, FirstStep, MemberReport};
+use super::{Advice, Check, Cluster, FirstStep, MemberReport, labels};
 use crate::commands::inspect::advice::shell_word;
-use crate::output::plain;
+use crate::output::{list, plain};
 
 /// Database size, in percent of the quota, at which a problem is reported.
 const QUOTA_PERCENT: i64 = 80;
@@ -22,12 +22,19 @@ pub(super) const COMPACTION_CONDITION: &str = "If no client needs the old versio
 
 pub(super) fn check(cluster: &Cluster) -> Vec<Advice> {
     let mut all = Vec::from_iter(long_history(cluster));
+    all.extend(exhausted(cluster));
+    for member in &cluster.members {
+        let most_urgent = refuses_snapshot(cluster, member)
+            .or_else(|| full_disk(cluster, member))
+            .or_else(|| low_disk(member))
+            .or_else(|| no_room_for_snapshot(cluster, member));
+        all.extend(most_urgent);
+    }
     for (member, status) in cluster.statuses() {
         all.extend(near_quota(member, status, cluster.revision()));
         all.extend(fragmented(member, status));
     }
     for (member, vitals) in cluster.vitals() {
-        all.extend(low_disk(member, vitals));
         all.extend(near_limits(member, vitals));
     }
     all
@@ -58,15 +65,120 @@ fn near_quota(member: &MemberReport, status: &StatusResponse, revision: i64) -> 
     Some(advice.with_remedy(COMPACTION_CONDITION, free_space(revision)))
 }
 
-fn low_disk(member: &MemberReport, vitals: &Vitals) -> Option<Advice> {
-    // Writes stop when only the reserve is free, so the advice comes earlier, at a multiple of it.
+/// Returns whether a member's disk is full. Its peers know that even if it can't be queried.
+pub(super) fn is_full(cluster: &Cluster, member: &MemberReport) -> bool {
+    cluster.vitals().any(|(_, vitals)| vitals.full_members.contains(&member.member.id))
+}
+
+/// Returns whether a lack of disk space explains why a member serves no requests.
+pub(super) fn is_out_of_service(cluster: &Cluster, member: &MemberReport) -> bool {
+    let sits_out =
+        is_full(cluster, member) && member.vitals().is_none_or(|vitals| !vitals.out_of_service.is_empty());
+    sits_out || refused_snapshot(cluster, member).is_some()
+}
+
+/// Returns whether the database is large enough that shrinking it could end a shortage on its disk.
+fn has_large_database(member: &MemberReport) -> bool {
+    let database_bytes = member.status().map_or(0, |status| status.db_size.unsigned_abs());
+    member.vitals().is_some_and(|vitals| database_bytes > vitals.disk_reserved_bytes)
+}
+
+/// Reports a cluster that rejects writes because no majority has room for them.
+fn exhausted(cluster: &Cluster) -> Option<Advice> {
+    let (reporter, _) = cluster.vitals().find(|(_, vitals)| vitals.space_exhausted)?;
+    let Some(names) = labels(cluster.members.iter().filter(|member| is_full(cluster, member))) else {
+        let problem = "live data takes all the room that a majority has, so large puts fail: delete keys, or give the \
+                       members more disk space (or memory, with that engine)";
+        return Some(Advice::new(Check::NoSpace, problem, cluster.status_of_all()));
+    };
+
+    let problem =
+        format!("no majority has disk space, so writes fail: they resume once you free some on {names}");
+    let advice = Advice::new(Check::NoSpace, problem, cluster.status_of_all());
+    if !has_large_database(reporter) {
+        return Some(advice);
+    }
+    Some(advice.with_remedy(COMPACTION_CONDITION, free_space(cluster.revision())))
+}
+
+/// Reports a member with a full disk. It suggests no compaction, which a member that is out of service can't receive.
+fn full_disk(cluster: &Cluster, member: &MemberReport) -> Option<Advice> {
+    if !is_full(cluster, member) {
+        return None;
+    }
+
+    let effect = match member.vitals().filter(|vitals| !vitals.out_of_service.is_empty()) {
+        Some(vitals) => format!(
+            ", so it has served no clients since {}",
+            list::time(Some(vitals.out_of_service_since_ms))
+        ),
+        None => String::new(),
+    };
+    let action = match member.status() {
+        Ok(status) if !has_large_database(member) => format!(
+            "its database takes only {}, so find and delete the other files there",
+            plain::size(status.db_size.unsigned_abs())
+        ),
+        _ if member.vitals().is_some_and(|vitals| vitals.repairs > 0) => {
+            "enlarge it, or move other files away, such as the `damaged-*` and `set-aside-*` copies that repairs keep".into()
+        }
+        _ => "enlarge it, or delete other files there".into(),
+    };
+    let problem =
+        format!("the disk of {} is full{effect}: {action}; it then recovers by itself", member.label());
+    Some(Advice::new(Check::DiskFull, problem, FirstStep::Status(member.endpoint())))
+}
+
+/// Returns the snapshot for which a member has no space. The sender's report counts only if the member can't be
+/// queried, as while it starts.
+pub(super) fn refused_snapshot<'a>(
+    cluster: &'a Cluster,
+    member: &'a MemberReport,
+) -> Option<&'a RefusedSnapshot> {
+    let vitals = member.vitals().or_else(|| cluster.leader()?.vitals())?;
+    let refused = vitals.refused_snapshots.iter().find(|refused| refused.receiver == member.member.id);
+    refused.filter(|_| cluster.is_running(member))
+}
+
+fn refuses_snapshot(cluster: &Cluster, member: &MemberReport) -> Option<Advice> {
+    let refused = refused_snapshot(cluster, member)?;
+    let problem = format!(
+        "{} has had no room for the leader's snapshot since {} (it needs {} free, and has {}): enlarge its disk, or \
+         delete other files there; it then recovers by itself",
+        member.label(),
+        list::time(Some(refused.since_ms)),
+        plain::size(refused.needed_bytes),
+        plain::size(refused.free_bytes)
+    );
+    Some(Advice::new(Check::DiskFull, problem, FirstStep::Status(member.endpoint())))
+}
+
+/// Warns of a disk that is too small for a snapshot, before the member needs one.
+fn no_room_for_snapshot(cluster: &Cluster, member: &MemberReport) -> Option<Advice> {
+    let shortfall_bytes = member.vitals()?.snapshot_shortfall_bytes;
+    if shortfall_bytes == 0 || cluster.members.len() == 1 {
+        return None;
+    }
+
+    let problem = format!(
+        "the disk of {} needs {} more to hold a snapshot beside its database, so the member may not recover from \
+         damage or a long outage: enlarge it, or delete keys or other files",
+        member.label(),
+        plain::size(shortfall_bytes)
+    );
+    Some(Advice::new(Check::Disk, problem, FirstStep::Status(member.endpoint())))
+}
+
+fn low_disk(member: &MemberReport) -> Option<Advice> {
+    let vitals = member.vitals()?;
+    // A disk is full when only the reserve is free, so the advice comes earlier, at a multiple of it.
     let has_enough_space = vitals.disk_free_bytes / DISK_RESERVES_MIN >= vitals.disk_reserved_bytes;
     if has_enough_space {
         return None;
     }
 
     let problem = format!(
-        "the disk of {} has {} left, and writes stop at {}: free some space, or enlarge it",
+        "the disk of {} has {} left, and counts as full at {}: free some space, or enlarge it",
         member.label(),
         plain::size(vitals.disk_free_bytes),
         plain::size(vitals.disk_reserved_bytes)

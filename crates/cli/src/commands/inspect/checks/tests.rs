@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 
 use folkmoot_console::MemberState;
 use folkmoot_proto::etcdserverpb::{
-    BackupSetup, BackupStatus, CertificateExpiry, HashKvResponse, LimitUsage, Member, ResponseHeader,
-    SharedSetting, TlsStatus,
+    BackupSetup, BackupStatus, CertificateExpiry, HashKvResponse, LimitUsage, Member, RefusedSnapshot,
+    ResponseHeader, SharedSetting, TlsStatus,
 };
 use serde_json::json;
 
@@ -90,6 +90,22 @@ impl Cluster {
         }
     }
 
+    fn keep_waiting(&mut self, index: usize) {
+        self.stop(index);
+        self.members[index].is_waiting = true;
+    }
+
+    fn quarantine(&mut self, index: usize) {
+        let vitals = self.vitals_at(index);
+        vitals.damage.get_or_insert_default().description = "lost".into();
+        vitals.corrupt = true;
+    }
+
+    fn fill_disk(&mut self, index: usize) {
+        let id = self.members[index].member.id;
+        self.vitals_at(LEADER).full_members.push(id);
+    }
+
     fn send_snapshot(&mut self, index: usize) {
         let receiver = self.members[index].member.id;
         let transfer = SnapshotTransfer { receiver, bytes: 1, total_bytes: 4, ..Default::default() };
@@ -136,7 +152,12 @@ const HARMS: &[(Check, Harm)] = &[
     (Check::DataDiffers, |all| all.vitals_at(FOLLOWER).corrupt = true),
     (Check::MemoryFull, |all| all.vitals_at(FOLLOWER).memory_full = true),
     (Check::OtherCluster, |all| all.strays.push(Stray::Foreign { endpoint: "x:1".into() })),
-    (Check::Damaged, |all| all.vitals_at(FOLLOWER).scrub.get_or_insert_default().damage = "lost".into()),
+    (Check::Damaged, |all| {
+        all.vitals_at(FOLLOWER).damage.get_or_insert_default().description = "lost".into()
+    }),
+    (Check::Damaged, |all| (1..3).for_each(|index| all.quarantine(index))),
+    (Check::Quarantined, |all| all.quarantine(FOLLOWER)),
+    (Check::MemberWaiting, |all| all.keep_waiting(FOLLOWER)),
     (Check::MemberDown, |all| all.stop(FOLLOWER)),
     (Check::MemberDown, |all| {
         all.stop(FOLLOWER);
@@ -161,7 +182,15 @@ const HARMS: &[(Check, Harm)] = &[
     (Check::PeersDisconnected, |all| all.vitals_at(FOLLOWER).disconnected_peers.push(3)),
     (Check::DataMissing, |all| all.vitals_at(FOLLOWER).data_missing = true),
     (Check::NextStart, |all| all.status_at(FOLLOWER).errors.push(format!("{UNUSABLE_SETTING}--auth-file"))),
+    (Check::NoSpace, |all| all.vitals_at(FOLLOWER).space_exhausted = true),
+    (Check::DiskFull, |all| all.vitals_at(LEADER).full_members.push(2)),
     (Check::Disk, |all| all.vitals_at(FOLLOWER).disk_free_bytes -= 1),
+    (Check::Disk, |all| all.vitals_at(FOLLOWER).snapshot_shortfall_bytes = 1),
+    (Check::DiskFull, |all| {
+        let vitals = all.vitals_at(FOLLOWER);
+        vitals.out_of_service = "it is catching up".into();
+        vitals.refused_snapshots.push(RefusedSnapshot { receiver: 2, ..RefusedSnapshot::default() });
+    }),
     (Check::Quota, |all| all.status_at(FOLLOWER).db_size = 7 << 28),
     (Check::Limit, |all| all.vitals_at(FOLLOWER).limits[0].percent += 1),
     (Check::Expiry, |all| all.vitals_at(FOLLOWER).tls[0].certificate = Some(in_days(13))),
@@ -192,6 +221,11 @@ const HARMS: &[(Check, Harm)] = &[
             let setting = SharedSetting { flag: "--max-leases".into(), value: index.to_string() };
             all.vitals_at(index).settings.push(setting);
         }
+    }),
+    (Check::Repaired, |all| {
+        let vitals = all.vitals_at(FOLLOWER);
+        vitals.repairs = 1;
+        vitals.repaired_time_ms = vitals.time_ms;
     }),
     (Check::ScrubOverdue, |all| all.vitals_at(FOLLOWER).scrub.get_or_insert_default().overdue = true),
     (Check::Unchecked, |all| all.status_at(FOLLOWER).vitals = None),
@@ -272,12 +306,44 @@ fn no_change_of_members_is_advised_without_a_quorum() {
 }
 
 #[test]
+fn a_lost_quorum_is_explained_by_its_known_causes_and_gets_no_remedy_that_needs_one() {
+    type Fault = fn(&mut Cluster, usize);
+    let running: [(Fault, &str); 4] = [
+        (Cluster::quarantine, "is damaged"),
+        (Cluster::fill_disk, "has a full disk"),
+        (Cluster::keep_waiting, "is waiting to start"),
+        (Cluster::send_snapshot, "has not caught up"),
+    ];
+    let stopped: (Fault, &str) = (Cluster::stop, "does not respond");
+
+    for (first_fault, first_cause) in running {
+        for (second_fault, second_cause) in running.into_iter().chain([stopped]) {
+            let mut cluster = Cluster::healthy(3);
+            cluster.members[LEADER].probe = Some(Err("late".into()));
+            cluster.vitals_at(LEADER).space_exhausted = true;
+            cluster.raise(1, "NOSPACE");
+
+            // One fault leaves a majority, so it explains nothing.
+            first_fault(&mut cluster, 1);
+            assert!(cluster.advice()[0].lines()[0].contains("check the connections"));
+
+            second_fault(&mut cluster, 2);
+            let found = cluster.advice();
+
+            let causes = format!("because m2 {first_cause} and m3 {second_cause}:");
+            assert!(found[0].lines()[0].contains(&causes), "{found:?}");
+            assert!(found.iter().all(|advice| advice.document()["remedy"].is_null()), "{found:?}");
+        }
+    }
+}
+
+#[test]
 fn a_damaged_learner_is_not_proposed_as_a_voter() {
     let mut cluster = Cluster::healthy(4);
     cluster.members[FOLLOWER].member.is_learner = true;
     assert!(format!("{:?}", cluster.advice()).contains("member promote"));
 
-    cluster.vitals_at(FOLLOWER).scrub.get_or_insert_default().damage = "lost".into();
+    cluster.vitals_at(FOLLOWER).damage.get_or_insert_default().description = "lost".into();
     assert!(!format!("{:?}", cluster.advice()).contains("member promote"));
 }
 
@@ -285,7 +351,7 @@ fn a_damaged_learner_is_not_proposed_as_a_voter() {
 fn a_member_that_is_far_behind_is_not_proposed_for_a_restore() {
     let mut cluster = Cluster::healthy(3);
     for disputed in [LEADER, FOLLOWER] {
-        cluster.vitals_at(disputed).scrub.get_or_insert_default().damage = "differs".into();
+        cluster.vitals_at(disputed).damage.get_or_insert_default().description = "differs".into();
     }
     assert!(format!("{:?}", cluster.advice()).contains("and restore that"));
 
@@ -299,8 +365,13 @@ fn a_member_that_is_far_behind_is_not_proposed_for_a_restore() {
 fn a_member_that_runs_or_catches_up_is_never_treated_as_lost_or_ready() {
     const MISFITS: [&str; 6] =
         ["member remove", "member promote", "member add", "force-new-cluster", "start it", "needs time"];
-    let states: [fn(&mut Cluster, usize); 3] = [
+    let states: [fn(&mut Cluster, usize); 5] = [
         Cluster::hide,
+        Cluster::keep_waiting,
+        |all, index| {
+            all.vitals_at(index).out_of_service = "catching up".into();
+            all.members[index].hash = Some(Err("out of service".into()));
+        },
         |all, index| {
             all.stop(index);
             all.send_snapshot(index);
@@ -335,4 +406,21 @@ fn a_member_that_runs_or_catches_up_is_never_treated_as_lost_or_ready() {
 fn a_url_of_a_member_cannot_add_a_command() {
     assert_eq!(shell_word("http://a:1,b:2"), "http://a:1,b:2");
     assert_eq!(shell_word("a'; reboot"), r"'a'\''; reboot'");
+}
+
+#[test]
+fn a_compaction_is_suggested_only_if_it_can_end_a_lack_of_disk_space() {
+    for (is_exhausted, is_large) in [(false, false), (false, true), (true, false), (true, true)] {
+        let mut cluster = Cluster::new((1..=3).map(healthy_member).collect());
+        for index in 0..3 {
+            cluster.status_at(index).db_size = if is_large { 1000 } else { 1 };
+            cluster.vitals_at(index).space_exhausted = is_exhausted;
+            cluster.vitals_at(index).full_members = if is_exhausted { vec![2, 3] } else { vec![2] };
+        }
+
+        let advice = format!("{:?}", cluster.advice());
+
+        assert_eq!(advice.contains("folkmoot compact"), is_exhausted && is_large, "{advice}");
+        assert_eq!(advice.contains("its database takes only"), !is_large, "{advice}");
+    }
 }
