@@ -389,6 +389,10 @@ impl World {
         let corrupt = running.node.status().corrupt;
         if corrupt && !running.previous.corrupt {
             self.sometimes.met(Situation::SpoiledNoticed);
+            if self.plan.auto_repair {
+                // The server's conditions hold, because a world has one version and at most one corrupt member.
+                running.inbox.push(Input::PermitRepair { is_permitted: true });
+            }
             let excused = self.hosts[at].corrupted;
             self.note(|| format!("member {id} reports a corrupt state"));
             if !excused {
