@@ -92,6 +92,25 @@ def test_a_lost_log_waits_for_all_voters_and_a_second_damage_for_an_operator(sit
     assert until(damaged.keys) == keys
 
 
+def test_a_damaged_last_write_is_not_taken_for_a_torn_one(site):
+    (damaged, intact, lagging), _ = filled_cluster(site)
+    lagging.stop()
+    until(lambda: intact.put("key", "the last write"))
+    keys = intact.keys()
+    damaged.pause()
+    intact.kill()
+    damaged.kill()
+    for segment in damaged.data_dir.glob("member/wal/*.wal"):
+        segment.write_bytes(segment.read_bytes().replace(b"the last write", b"the lost write"))
+
+    # These two must not elect a leader that lacks the write.
+    lagging.launch()
+    wait_for_log(damaged.launch(), "found damaged data")
+    intact.launch()
+
+    assert all(until(member.keys) == keys for member in (damaged, intact, lagging))
+
+
 @pytest.mark.nightly
 def test_a_write_that_needs_a_damaged_row_does_not_end_the_process(site):
     (damaged, intact, _), _ = filled_cluster(site)

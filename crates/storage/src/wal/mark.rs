@@ -1,7 +1,11 @@
 //! The log mark: a position that the log has durably reached, stored outside the log's directory.
 //!
 //! A log without its newest segment, an older copy of it, and the log of an earlier member with the same ids are all
-//! valid logs. Only the mark shows that entries are missing. It is written at each start, stop and new segment.
+//! valid logs. Only the mark shows that entries are missing. It also tells a damaged last frame, which may have been
+//! acknowledged, from a write that a crash has cut short.
+//!
+//! The mark is written after each sync of the log, so it is current when a process dies. It is synced itself only at
+//! each start, stop and new segment, so it may lag after a power failure.
 
 use std::fs::File;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
@@ -35,12 +39,19 @@ impl Mark {
         Ok(mark)
     }
 
-    /// Durably overwrites the file. It has a fixed size within one sector, so this is atomic and needs no free space.
-    pub fn write(self, file: &File) -> std::io::Result<()> {
+    /// Overwrites the file, and returns its size. That is fixed and within one sector, so the write is atomic and needs no
+    /// free space.
+    pub fn write(self, file: &File) -> std::io::Result<u64> {
         let fields = [("segment", self.segment), ("nonce", self.nonce), ("frame", self.frame)];
         let bytes = text::encode(TITLE, &fields.map(|(name, number)| (name, format!("{number:016x}"))));
         file.write_all_at(&bytes, 0)?;
-        file.set_len(bytes.len() as u64)?;
+        Ok(bytes.len() as u64)
+    }
+
+    /// Overwrites the file, and syncs it.
+    pub fn write_durably(self, file: &File) -> std::io::Result<()> {
+        let size_bytes = self.write(file)?;
+        file.set_len(size_bytes)?;
         file.sync_data()
     }
 }

@@ -136,7 +136,7 @@ impl<D: Disk> ActiveSegment<D> {
         if tail.is_torn() {
             tracing::info!(
                 path = %path.display(), offset = tail.offset,
-                "dropped an incomplete write at the end of the log, it was never acknowledged"
+                "dropped an incomplete write at the end of the log"
             );
         }
 
@@ -292,9 +292,12 @@ impl<D: Disk> Wal<D> {
     fn advance_mark(&mut self) -> Result<(), StorageError> {
         self.sync()?;
         let Some((file, path)) = &self.mark else { return Ok(()) };
+        self.durable_end().write_durably(file).context("write the log mark", path)
+    }
+
+    fn durable_end(&self) -> Mark {
         let segment = self.chain.newest().expect("an open log has a segment");
-        let mark = Mark { segment, nonce: self.current.nonce, frame: self.synced };
-        mark.write(file).context("write the log mark", path)
+        Mark { segment, nonce: self.current.nonce, frame: self.synced }
     }
 
     /// Removes segments that contain only entries up to `up_to`. The engine must already have persisted their effects.
@@ -425,6 +428,11 @@ impl<D: Disk> Wal<D> {
         if has_unsynced_frames {
             self.current.file.sync_data().context("sync the log", &self.current.path)?;
             self.synced = self.next_frame - 1;
+
+            if let Some((file, _)) = &self.mark {
+                // A full copy-on-write disk may refuse this. The older mark stays true, and the frames are durable.
+                let _ = self.durable_end().write(file);
+            }
         }
         Ok(())
     }

@@ -312,7 +312,8 @@ pub fn describe_repair(repair: Repair) -> &'static str {
         }
         Repair::Queued => "the repair waits for another member, which is damaged too or does not reply",
         Repair::NeedsAllVoters => {
-            "the repair of the log waits until all other voters follow one leader: start them, or replace the member"
+            "the repair of the log waits until all other voters follow one leader: start any that are down, or replace \
+             this member if one is gone or has lost its log too"
         }
         Repair::Running => "the member is repairing itself with the leader's data: check its disk",
     }
