@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::catalog::{self, CATALOG_PREFIX, RecipeKind};
 #[cfg(feature = "config")]
-pub use super::config::decode::{ConfigKey, ReportedRejection};
+pub use super::config::releases::decode::{ConfigKey, ReportedRejection};
 pub use super::job::decode::JobKey;
 use super::keys;
 pub use super::message_queue::decode::DeadLetter;

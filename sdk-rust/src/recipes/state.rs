@@ -4,7 +4,7 @@
 //! formats of the records stay in this crate.
 
 #[cfg(feature = "config")]
-pub use super::config::state::{ConfigState, ReleaseFailure};
+pub use super::config::releases::summary::{ConfigState, ReleaseFailure};
 pub use super::holders::{Admission, LockState};
 pub use super::job::state::{FailureStreak, JobState, Ticks};
 pub use super::message_queue::state::QueueState;

@@ -7,11 +7,11 @@ use bytes::Bytes;
 use percent_encoding::percent_decode_str;
 use serde_json::{Value, json};
 
-use super::cipher::{self, Keyring, Recipients};
-use super::formats::Reading;
-use super::ledger::Rollout;
-use super::slots::{ItemText, Replacements, Scalar};
-use super::tree::{Items, Selection};
+use super::formats::item::Reading;
+use super::formats::slots::{ItemText, Replacements, Scalar};
+use super::formats::tree::{Items, Selection};
+use super::releases::ledger::Rollout;
+use super::secrets::cipher::{self, Keyring, Recipients};
 use crate::recipes::go_vectors::{Generator, PART_SEPARATOR, check, committed};
 
 /// A case with a larger tree only states that it is accepted.

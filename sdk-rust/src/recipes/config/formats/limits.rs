@@ -1,0 +1,179 @@
+//! The limits on what items expand to. Publishers and readers parse with the same code, so both have them.
+
+use serde_json::Value;
+
+use crate::error::{Error, ErrorKind, Result};
+
+/// Size of the changed items of a release, and so of one document. Its request holds them twice, and a store accepts
+/// 1.5 MiB by default.
+pub(crate) const CHANGE_BYTES_MAX: usize = 700 << 10;
+/// Size of the parsed items of a namespace. A reader holds several copies during a change.
+pub(crate) const TREE_BYTES_MAX: usize = 16 << 20;
+/// Number of keys and values in a YAML document, with its aliases expanded.
+pub(crate) const YAML_NODES_MAX: usize = 100_000;
+/// Number of characters in a document that can open an object or a list.
+const OPENERS_MAX: usize = 50_000;
+/// An item counts once for this many documents, because merging one visits the values of all earlier ones.
+const DOCUMENTS_PER_COUNT: usize = 4;
+/// Number of documents in an item.
+const DOCUMENTS_MAX: usize = 128;
+/// Size of the trees that a publisher builds for all profiles together.
+const CHOICES_BYTES_MAX: usize = 8 * TREE_BYTES_MAX;
+/// Memory of a parsed value without its text, and the addition for an object or a list.
+const VALUE_BYTES: usize = 64;
+const CONTAINER_BYTES: usize = 512;
+
+/// Bounds the memory of a parser before it runs: a single one of the `openers` can allocate a kilobyte.
+///
+/// They also count within texts, because a second lexer could disagree with the parser about where a text ends.
+pub(crate) fn check_document(text: &str, openers: &str) -> Result<(), String> {
+    if text.len() > CHANGE_BYTES_MAX {
+        return Err(format!("document is too large, split it bytes={} limit={CHANGE_BYTES_MAX}", text.len()));
+    }
+
+    let count = text.bytes().filter(|byte| openers.as_bytes().contains(byte)).count();
+    if count > OPENERS_MAX {
+        return Err(format!(
+            "document is too large, split it characters={openers:?} count={count} limit={OPENERS_MAX}"
+        ));
+    }
+    Ok(())
+}
+
+/// Fails if an item has too many documents.
+pub(crate) fn check_document_count(count: usize) -> Result<(), String> {
+    if count > DOCUMENTS_MAX {
+        return Err(format!("item has more than {DOCUMENTS_MAX} documents, split it"));
+    }
+    Ok(())
+}
+
+/// Returns about the memory of a JSON text after parsing it into lists and maps of texts.
+pub(crate) fn record_bytes(json: &[u8]) -> usize {
+    CONTAINER_BYTES + json.len() + VALUE_BYTES * json.split(|byte| *byte == b',').count()
+}
+
+/// The size of parsed items.
+#[derive(Debug, Default)]
+pub(crate) struct TreeSize {
+    bytes: usize,
+}
+
+impl TreeSize {
+    /// Fails if building the tree for this many sets of profiles would take too long.
+    pub fn check_choices(&self, count: usize) -> Result<(), String> {
+        if self.bytes.saturating_mul(count) > CHOICES_BYTES_MAX {
+            return Err(format!(
+                "configuration is too large for its profiles, use several namespaces profiles={count}"
+            ));
+        }
+        Ok(())
+    }
+
+    /// Counts an item. Fails if the items so far are too large.
+    pub fn add<'a>(
+        &mut self,
+        path: &str,
+        stored: &[u8],
+        documents: impl ExactSizeIterator<Item = &'a Value>,
+    ) -> Result<()> {
+        // Each level of the path becomes an object in the tree.
+        let place_bytes = CONTAINER_BYTES * path.split('/').count();
+        // An item with many documents counts several times, because merging one visits the values of all earlier ones.
+        let weight = documents.len().div_ceil(DOCUMENTS_PER_COUNT);
+        let parsed_bytes =
+            documents.map(|value| expanded_bytes(value, path.len())).fold(0, usize::saturating_add);
+
+        // An item counts with at least its stored size: comments take no memory, but time to parse.
+        let item_bytes = parsed_bytes.saturating_mul(weight).max(stored.len());
+        self.bytes = self.bytes.saturating_add(place_bytes).saturating_add(item_bytes);
+
+        if self.bytes > TREE_BYTES_MAX {
+            let text = "configuration is too large when parsed, remove items or use several namespaces";
+            let path = crate::pages::short(path.as_bytes());
+            return Err(Error::new(
+                ErrorKind::InvalidConfig,
+                format!("{text} limit={TREE_BYTES_MAX} path={path:?}"),
+            ));
+        }
+        Ok(())
+    }
+}
+
+/// Returns the size in bytes that is counted for a value and all values within it.
+///
+/// Each value counts with its whole path, because changes, faults and environment variables spell that out.
+pub(crate) fn expanded_bytes(value: &Value, path_bytes: usize) -> usize {
+    let content = match value {
+        Value::String(text) => text.len(),
+        Value::Array(list) => {
+            let sizes = list.iter().map(|value| expanded_bytes(value, path_bytes + 1));
+            sizes.fold(CONTAINER_BYTES, usize::saturating_add)
+        }
+        Value::Object(map) => {
+            let sizes = map.iter().map(|(key, value)| expanded_bytes(value, path_bytes + 1 + key.len()));
+            sizes.fold(CONTAINER_BYTES, usize::saturating_add)
+        }
+        Value::Null | Value::Bool(_) | Value::Number(_) => 0,
+    };
+    content.saturating_add(VALUE_BYTES + path_bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::recipes::config::formats::item::{Reading, parse};
+    use crate::recipes::config::formats::tree::{Items, build, check};
+
+    /// Returns namespaces that grow with `scale`, each in another way.
+    fn shapes(scale: usize) -> Vec<Items> {
+        let one = |path: &str, text: String| Items::from([(path.to_owned(), text.into())]);
+        let many = |count: usize, suffix: &str, text: String| -> Items {
+            (0..count).map(|index| (format!("k{index}{suffix}"), text.clone().into())).collect()
+        };
+        let list = |element: &str, count: usize| format!("[{}]", vec![element; count].join(","));
+        let dotted: String =
+            (0..30 * scale).map(|index| format!("k{index}{}=1\n", ".a".repeat(25))).collect();
+        vec![
+            one("list.json", list("0", 3000 * scale)),
+            one("objects.json", list(r#"{"":{}}"#, 500 * scale)),
+            one("long-key.json", format!(r#"{{"{}":{}}}"#, "k".repeat(100_000), list("0", 10 * scale))),
+            one("text.yaml", format!("a: &a {}\nb: {}", "x".repeat(500_000), list("*a", scale / 2))),
+            one("nodes.yaml", format!("a: &a {}\nb: {}", list("0", 4000), list("*a", scale / 2))),
+            one("documents.yaml", "a: 1\n---\n".repeat(2 * scale)),
+            one("documents.properties", "a=1\n#---\n".repeat(2 * scale)),
+            one("elements.properties", format!("{}[]={}", "k".repeat(100_000), "0,".repeat(10 * scale))),
+            one("dotted.toml", dotted.clone()),
+            one("dotted.properties", dotted),
+            one("comment.env", "#".repeat(10_000 * scale)),
+            many(400 * scale, "", String::new()),
+            many(20 * scale, &"/a".repeat(30), String::new()),
+            many(scale, ".txt", "x".repeat(200_000)),
+            many(scale, ".json", list("[]", 1000)),
+        ]
+    }
+
+    fn publish(items: &Items) -> Result<()> {
+        let (path, value) = items.first_key_value().unwrap();
+        parse(path, value, Reading::Default)?;
+        check(items, &[path.as_str()])
+    }
+
+    #[test]
+    fn publishers_and_readers_reject_each_kind_of_expansion() {
+        for items in shapes(2) {
+            build(&items, Reading::Default).unwrap();
+            publish(&items).unwrap();
+        }
+        for (index, items) in shapes(100).iter().enumerate() {
+            for outcome in [build(items, Reading::Default).map(drop), publish(items)] {
+                assert_eq!(
+                    outcome.map_err(|error| error.kind()),
+                    Err(ErrorKind::InvalidConfig),
+                    "shape {index}"
+                );
+            }
+            check(items, &["removed"]).expect("a removal always works");
+        }
+    }
+}

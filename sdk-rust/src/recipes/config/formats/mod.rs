@@ -1,0 +1,13 @@
+//! Parses items, and builds one tree from them. Performs no I/O.
+
+pub(super) mod item;
+pub(super) mod limits;
+pub(super) mod marks;
+pub(super) mod pointers;
+mod profiles;
+mod properties;
+mod scalars;
+pub(super) mod slots;
+pub(super) mod spring;
+pub(super) mod tree;
+pub(super) mod yaml;

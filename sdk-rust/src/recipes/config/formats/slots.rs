@@ -1,0 +1,190 @@
+//! Replaces single values in the text of an item, and keeps its comments, order and layout.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use bytes::Bytes;
+use serde_json::Value;
+use toml::de::{DeTable, DeValue};
+
+use super::item::{self, Reading};
+use super::{properties, yaml};
+
+pub(crate) const NOT_REPLACEABLE: &str =
+    "secret cannot be replaced within its document, write it as a quoted text or as an item of its own";
+
+/// A single value, without its quotes and escapes.
+#[derive(Clone, PartialEq, Eq)]
+pub(crate) struct Scalar {
+    pub text: String,
+    /// Whether quotes would change its meaning, as for a number in YAML.
+    pub is_literal: bool,
+}
+
+impl Scalar {
+    pub fn text(text: impl Into<String>) -> Self {
+        Self { text: text.into(), is_literal: false }
+    }
+
+    /// Returns whether the value can stand in a document. A literal gets no quotes, so it must not contain syntax.
+    pub fn is_writable(&self) -> bool {
+        let is_word = self.text.chars().all(|next| next.is_ascii_alphanumeric() || "+-._:".contains(next));
+        let ends_as_value = !self.text.is_empty() && !self.text.ends_with([':', '-']);
+        !self.is_literal || (is_word && ends_as_value)
+    }
+}
+
+/// A value and its bytes in the item, with its quotes.
+pub(crate) struct Slot {
+    pub span: Range<usize>,
+    pub value: Scalar,
+}
+
+/// The way in which a format writes a text.
+#[derive(Clone, Copy)]
+enum Quoting {
+    /// JSON, TOML and YAML have a common form of string.
+    Json,
+    Dotenv,
+    Properties,
+    None,
+}
+
+impl Quoting {
+    fn write(self, value: &Scalar) -> String {
+        let text = &value.text;
+        match self {
+            _ if value.is_literal => text.clone(),
+            Self::Json => format!("\"{}\"", escape(text, "\"\\\u{2028}\u{2029}\u{feff}\u{fffe}\u{ffff}")),
+            Self::Dotenv => format!("\"{}\"", text.replace('\\', "\\\\").replace('"', "\\\"")),
+            // A separator at the start of a value would count as the end of the key.
+            Self::Properties if text.starts_with([' ', '=', ':']) => format!("\\{}", escape(text, "\\,")),
+            Self::Properties => escape(text, "\\,"),
+            Self::None => text.clone(),
+        }
+    }
+}
+
+/// Writes control characters and the `special` ones as `\uXXXX`.
+fn escape(text: &str, special: &str) -> String {
+    let mut escaped = String::new();
+    for next in text.chars() {
+        if next.is_control() || special.contains(next) {
+            escaped += &format!("\\u{:04x}", u32::from(next));
+        } else {
+            escaped.push(next);
+        }
+    }
+    escaped
+}
+
+/// New values, by the index of their slot.
+pub(crate) type Replacements = BTreeMap<usize, Scalar>;
+
+/// The text of a valid item, with its values in the order of the text.
+pub(crate) struct ItemText<'a> {
+    pub path: &'a str,
+    text: &'a str,
+    quoting: Quoting,
+    pub slots: Vec<Slot>,
+}
+
+impl<'a> ItemText<'a> {
+    /// Returns `None` if the item is invalid.
+    pub fn new(path: &'a str, bytes: &'a [u8]) -> Option<Self> {
+        // The scanners below rely on valid syntax, and on the limits of the parser.
+        let item = item::parse(path, bytes, Reading::Written).ok()?;
+        let whole = str::from_utf8(bytes).ok()?;
+        let text = whole.strip_prefix('\u{feff}').unwrap_or(whole);
+
+        let suffix = path.rsplit_once('.').map_or("", |(_, suffix)| suffix).to_ascii_lowercase();
+        let (quoting, mut slots) = match &*suffix {
+            "json" => (Quoting::Json, json_slots(text)?),
+            "toml" => (Quoting::Json, toml_slots(text)?),
+            "yaml" | "yml" => (Quoting::Json, yaml::slots(text)?),
+            "properties" => (Quoting::Properties, properties::java_slots(text)?),
+            "env" => (Quoting::Dotenv, properties::dotenv_slots(text)?),
+            _ => {
+                let value = Scalar::text(written_text(&item.documents.first()?.value));
+                (Quoting::None, vec![Slot { span: 0..text.len(), value }])
+            }
+        };
+
+        slots.retain(|slot| !slot.value.text.is_empty());
+        slots.sort_by_key(|slot| slot.span.start);
+        Some(Self { path, text, quoting, slots })
+    }
+
+    /// Returns the item with other values.
+    pub fn replace(&self, replacements: &Replacements) -> Result<Bytes, String> {
+        let mut text = String::new();
+        let mut end = 0;
+        for (index, value) in replacements {
+            let span = &self.slots[*index].span;
+            text += self.text.get(end..span.start).ok_or(NOT_REPLACEABLE)?;
+            text += &self.quoting.write(value);
+            end = span.end;
+        }
+        text += self.text.get(end..).ok_or(NOT_REPLACEABLE)?;
+        Ok(text.into())
+    }
+}
+
+/// Returns whether two texts of an item have the same documents in every reading.
+pub(crate) fn means_the_same(path: &str, one: &[u8], other: &[u8]) -> bool {
+    let documents = |bytes, reading| {
+        let item = item::parse(path, bytes, reading).ok()?;
+        Some(Vec::from_iter(item.documents.into_iter().map(|document| document.value)))
+    };
+    let readings = [Reading::Default, Reading::Alternative, Reading::Written, Reading::Spring];
+    readings.into_iter().all(|reading| documents(one, reading) == documents(other, reading))
+}
+
+/// Returns the text of a single value of [`Reading::Written`].
+pub(crate) fn written_text(value: &Value) -> String {
+    value.as_str().map_or_else(|| value.to_string(), str::to_owned)
+}
+
+fn json_slots(text: &str) -> Option<Vec<Slot>> {
+    let is_syntax = |next: char| next.is_ascii_whitespace() || "{}[],:".contains(next);
+    let mut slots = Vec::new();
+    let mut rest = text.trim_start_matches(is_syntax);
+    while !rest.is_empty() {
+        let (value, length) = if rest.starts_with('"') {
+            let mut strings = serde_json::Deserializer::from_str(rest).into_iter::<String>();
+            (Scalar::text(strings.next()?.ok()?), strings.byte_offset())
+        } else {
+            let word = rest.split(is_syntax).next()?;
+            (Scalar { text: word.to_owned(), is_literal: true }, word.len())
+        };
+
+        let start = text.len() - rest.len();
+        let is_key = rest[length..].trim_start().starts_with(':');
+        if !is_key {
+            slots.push(Slot { span: start..start + length, value });
+        }
+        rest = rest[length..].trim_start_matches(is_syntax);
+    }
+    Some(slots)
+}
+
+fn toml_slots(text: &str) -> Option<Vec<Slot>> {
+    let table = DeTable::parse(text).ok()?;
+    let mut slots = Vec::new();
+    let mut pending = Vec::from_iter(table.get_ref().values());
+    while let Some(node) = pending.pop() {
+        let span = node.span();
+        match node.get_ref() {
+            DeValue::Table(table) => pending.extend(table.values()),
+            DeValue::Array(list) => pending.extend(list.iter()),
+            DeValue::String(string) => slots.push(Slot { span, value: Scalar::text(string.to_string()) }),
+            other => {
+                // Readers receive a date as its text.
+                let is_literal = !matches!(other, DeValue::Datetime(_));
+                let value = Scalar { text: text.get(span.clone())?.to_owned(), is_literal };
+                slots.push(Slot { span, value });
+            }
+        }
+    }
+    Some(slots)
+}

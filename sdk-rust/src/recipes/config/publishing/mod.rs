@@ -1,0 +1,8 @@
+//! Writes and deletes releases, and waits for their readers.
+
+pub(super) mod publish;
+pub(super) mod purge;
+mod recipients;
+mod removal;
+pub(super) mod responses;
+pub(super) mod wait;

@@ -1,0 +1,9 @@
+//! What the store holds about releases and their readers, and the calls that read it.
+
+pub(crate) mod decode;
+pub(super) mod history;
+pub(super) mod ledger;
+pub(super) mod readers;
+pub(super) mod report;
+pub(crate) mod summary;
+pub(super) mod writer;

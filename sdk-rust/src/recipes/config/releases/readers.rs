@@ -1,0 +1,187 @@
+//! Lists the readers of a namespace.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use serde::Serialize;
+
+use super::ledger;
+use super::report::{Identity, Report, Reports};
+use super::writer::{Writer, writers};
+use crate::error::Result;
+use crate::kv::{Get, KeyValue, Keys};
+use crate::recipes::config::namespace::{Config, READERS, live_keys};
+use crate::scan;
+
+/// Number of ids that an error lists.
+pub(crate) const NAMES_MAX: usize = 20;
+
+/// A reader's response to the newest configuration.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[cfg_attr(feature = "uniffi", derive(uniffi::Enum))]
+#[serde(rename_all = "lowercase")]
+pub enum ReaderState {
+    /// The reader runs it.
+    Current,
+    /// The reader has not responded yet, or has died within the last 10 s.
+    Lagging,
+    /// The reader has rejected it.
+    Rejected,
+    /// The reader ended during [`Config::wait_for_readers`].
+    Gone,
+}
+
+/// The report of a reader.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[cfg_attr(feature = "uniffi", derive(uniffi::Record))]
+pub struct ReaderStatus {
+    /// See [`ConfigBuilder::id`](crate::recipes::config::ConfigBuilder::id).
+    pub id: String,
+    /// The user that the store has authenticated; empty without a login, and on etcd.
+    pub user: String,
+    /// Host name and process id, as `host:pid`.
+    pub process: String,
+    /// See [`ConfigBuilder::label`](crate::recipes::config::ConfigBuilder::label).
+    pub labels: BTreeMap<String, String>,
+    /// The release that it runs; 0 for none.
+    pub release: i64,
+    /// Its response to the newest configuration.
+    pub state: ReaderState,
+    /// Reason for a rejection; else empty.
+    pub reason: String,
+}
+
+/// Returns a report, and its response to the configuration at `revision`; `None` if it does not count.
+pub(crate) fn counting_report(kv: &KeyValue, revision: i64) -> Option<(Report, ReaderState)> {
+    // A copy of a report without its lease would lag forever.
+    if kv.lease == 0 {
+        return None;
+    }
+    let report: Report = ledger::decode(kv).ok()?;
+    // The store assigns the revision of the key, so no report can respond to a later release (CF-18).
+    if report.revision >= kv.mod_revision {
+        return None;
+    }
+
+    let state = match report.rejection {
+        _ if report.revision < revision => ReaderState::Lagging,
+        Some(_) => ReaderState::Rejected,
+        None => ReaderState::Current,
+    };
+    Some((report, state))
+}
+
+/// Returns the status of a report that counts, without its user.
+fn status(kv: &KeyValue, revision: i64) -> Option<ReaderStatus> {
+    let (report, state) = counting_report(kv, revision)?;
+    let reason = report.rejection.filter(|_| state == ReaderState::Rejected).unwrap_or_default();
+    let Identity { id, labels } = report.identity;
+    Some(ReaderStatus {
+        id,
+        user: String::new(),
+        process: report.process,
+        labels,
+        release: report.release,
+        state,
+        reason,
+    })
+}
+
+pub(crate) fn sorted(readers: impl Iterator<Item = ReaderStatus>) -> Vec<ReaderStatus> {
+    let mut readers: Vec<_> = readers.collect();
+    readers.sort_by(|a, b| (&a.id, &a.process).cmp(&(&b.id, &b.process)));
+    readers
+}
+
+impl Config {
+    /// Returns the readers that report, ordered by id. A report ends when its user is deleted or loses the right to
+    /// report.
+    ///
+    /// # Cancel safety
+    /// Dropping the future has no effect.
+    pub async fn readers(&self) -> Result<Vec<ReaderStatus>> {
+        Ok(sorted(self.reports().await?.into_iter().map(|(_, reader)| reader)))
+    }
+
+    /// Returns the stored reports that count, with their status.
+    pub(crate) async fn reports(&self) -> Result<Vec<(KeyValue, ReaderStatus)>> {
+        let prefix = self.own_key(READERS)?;
+        let revision = self.last_put().await?;
+        let reports = Arc::new(Reports { prefix_bytes: prefix.len() });
+        let at_current_revision = 0;
+        let table =
+            scan::read(&self.client, &Keys::prefix(prefix), Some(reports), at_current_revision).await?;
+
+        let kvs: Vec<_> = table.values().cloned().collect();
+        let readers = self.verified_reports(&kvs, revision).await?;
+        Ok(readers.into_iter().map(|(kv, reader)| (kv.clone(), reader)).collect())
+    }
+
+    /// Returns the reports that count, with their keys and users, as responses to the configuration at `revision`.
+    pub(crate) async fn verified_reports<'a>(
+        &self,
+        kvs: &'a [KeyValue],
+        revision: i64,
+    ) -> Result<Vec<(&'a KeyValue, ReaderStatus)>> {
+        let mut puts = Vec::new();
+        let mut readers = Vec::new();
+        for kv in kvs {
+            let Some(reader) = status(kv, revision) else { continue };
+            puts.push((kv.key.clone(), kv.mod_revision));
+            readers.push((kv, reader));
+        }
+        let writers = writers(&self.client, &puts).await?;
+
+        let mut verified = Vec::new();
+        for ((kv, mut reader), writer) in readers.into_iter().zip(writers) {
+            match writer {
+                Writer::Anonymous => {}
+                Writer::User { is_revoked: true, .. } => continue,
+                Writer::User { name, .. } => reader.user = name,
+                // The key has changed since, and this put is compacted. The reader lags until its newer report is read.
+                Writer::Unknown => {
+                    reader.state = ReaderState::Lagging;
+                    reader.reason.clear();
+                }
+            }
+            verified.push((kv, reader));
+        }
+        Ok(verified)
+    }
+
+    /// Returns the revision of the last put that readers receive; 0 if the namespace is empty.
+    pub(crate) async fn last_put(&self) -> Result<i64> {
+        let response = self.client.get_bounded(Get::new(live_keys(&self.namespace)).keys_only()).await?;
+        Ok(response.kvs.iter().map(|kv| kv.mod_revision).max().unwrap_or(0))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn report(stated_revision: i64, written_at: i64, rejection: Option<&str>) -> KeyValue {
+        let report =
+            Report { revision: stated_revision, rejection: rejection.map(Into::into), ..Report::default() };
+        KeyValue {
+            value: ledger::encode(&report).into(),
+            mod_revision: written_at,
+            lease: 1,
+            ..KeyValue::default()
+        }
+    }
+
+    #[test]
+    fn cf_18_a_report_responds_only_to_a_release_that_existed_when_it_was_written() {
+        const WRITTEN_AT: i64 = 5;
+        for stated in (0..10).chain([i64::MAX]) {
+            for release in 1..10 {
+                for rejection in [None, Some("no")] {
+                    let reader = status(&report(stated, WRITTEN_AT, rejection), release);
+                    let responds = reader.is_some_and(|reader| reader.state != ReaderState::Lagging);
+                    assert_eq!(responds, (release..WRITTEN_AT).contains(&stated), "{stated} {release}");
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,10 @@
+//! Schemas, and the secrets that they mark: how those are found, hidden and encrypted. Sends no request.
+
+pub(super) mod cipher;
+pub(super) mod encryption;
+pub(super) mod keys;
+pub(super) mod masking;
+pub(super) mod redact;
+mod rewrite;
+pub(super) mod schema;
+mod spellings;

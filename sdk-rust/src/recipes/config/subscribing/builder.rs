@@ -1,0 +1,443 @@
+//! The builder for a typed configuration, and its events.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+use serde::de::DeserializeOwned;
+
+use super::cache::Cache;
+use super::delivery::Delivery;
+use super::model::{Refusal, Validate};
+use super::reader::{ConfigWatch, Shared};
+use super::task::{Beginning, ConfigTask};
+use super::turns::Turns;
+use crate::client::Client;
+use crate::error::{Error, Result};
+use crate::recipes::config::formats::item::Reading;
+use crate::recipes::config::formats::tree::Selection;
+use crate::recipes::config::namespace::{Config, check_namespace, is_plain};
+use crate::recipes::config::releases::report::Identity;
+use crate::recipes::config::secrets::keys::KeyOptions;
+use crate::recipes::config::secrets::redact::SeenValues;
+use crate::runtime;
+use crate::transport::endpoint::ConfiguredEndpoint;
+
+const INITIAL_TIMEOUT: Duration = Duration::from_secs(5);
+const DEBOUNCE: Duration = Duration::from_millis(50);
+/// Longest wait for the first report of a reader that has its configuration.
+const FIRST_REPORT_MAX: Duration = Duration::from_secs(2);
+
+/// Origin of a configuration.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "uniffi", derive(uniffi::Enum))]
+pub enum Source {
+    /// The store.
+    Live,
+    /// The disk cache, used when the store is unavailable or has no valid configuration. It may be outdated.
+    DiskCache,
+    /// An older release that another reader runs. At its start, this reader has rejected the newest one or had no turn for
+    /// it, and had no usable cache.
+    Fallback,
+}
+
+/// A new configuration.
+#[derive(Clone, Debug)]
+pub struct ConfigChange<T> {
+    /// The previous configuration delivered to this reader; `None` in the first event.
+    pub old: Option<Arc<T>>,
+    /// The new configuration.
+    pub new: Arc<T>,
+    /// Paths of the values that differ, such as `limits/rps`.
+    pub changed_paths: Vec<String>,
+    /// Revision of the store at which the configuration was read.
+    pub revision: i64,
+    /// Origin of the configuration.
+    pub source: Source,
+}
+
+/// A configuration that was rejected. The last valid one stays in use.
+#[derive(Clone, Debug)]
+pub struct Rejection {
+    /// Revision of the store at which the configuration was read.
+    pub revision: i64,
+    /// Reason for the rejection.
+    pub error: Error,
+}
+
+/// Event of a [`ConfigWatch`].
+#[derive(Clone, Debug)]
+pub enum ConfigEvent<T> {
+    /// There is a new configuration.
+    Changed(ConfigChange<T>),
+    /// The store has a new configuration, but it was rejected.
+    Rejected(Rejection),
+    /// The connection to the store was lost. The configuration stays in use and may be outdated.
+    Stale,
+    /// The connection to the store was restored. Changes made in the meantime arrive as separate events.
+    Fresh,
+}
+
+/// Options of a typed configuration as one record, for language bindings.
+#[doc(hidden)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[cfg_attr(feature = "uniffi", derive(uniffi::Record))]
+pub struct ConfigOptions {
+    /// Base namespaces that supply any values missing from this namespace. Earlier entries take precedence.
+    pub extends: Vec<String>,
+    /// Directory in which to cache the last valid configuration.
+    pub cache_dir: Option<PathBuf>,
+    /// Time to wait for the store before the cache is used; 5 s by default.
+    pub initial_timeout: Option<Duration>,
+    /// Quiet period after which pending changes are applied together; 50 ms by default.
+    pub debounce: Option<Duration>,
+    /// Id of the reader; `FOLKMOOT_READER_ID` or the host name by default.
+    pub id: Option<String>,
+    /// Labels of the reader, in addition to `FOLKMOOT_LABELS`.
+    pub labels: BTreeMap<String, String>,
+    /// Profiles that select the documents of YAML and properties items.
+    pub profiles: Vec<String>,
+    /// Whether to deliver one flat object of texts, with the names and values that Spring Boot reads.
+    pub spring_properties: bool,
+    /// Whether a number or boolean that would print differently, such as `0123`, is delivered as its written text.
+    pub as_written: bool,
+    /// File with the private age keys that decrypt secrets; `FOLKMOOT_AGE_KEY_FILE` by default.
+    pub age_key_file: Option<PathBuf>,
+}
+
+/// Options for reading a namespace as a typed configuration.
+#[must_use = "nothing is read until it is opened"]
+pub struct ConfigBuilder<T> {
+    client: Client,
+    namespace: String,
+    validate: Option<Validate<T>>,
+    options: ConfigOptions,
+    keys: KeyOptions,
+    reading: Reading,
+    is_passive: bool,
+    confirms_manually: bool,
+    turns: Option<Turns>,
+    is_once: bool,
+    beginning: Beginning,
+    /// A label that was given two values.
+    ambiguous_label: Option<String>,
+    notice: fn(&str),
+}
+
+impl<T> std::fmt::Debug for ConfigBuilder<T> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("ConfigBuilder").field("namespace", &self.namespace).finish_non_exhaustive()
+    }
+}
+
+impl Config {
+    /// Reads the namespace as a value of type `T`, and follows its changes.
+    ///
+    /// The items are combined into one tree. An item's path determines its position in the tree, and its suffix
+    /// determines its format: `.json`, `.yaml`, `.yml`, `.toml`, `.properties`, `.env`, or `.txt` for plain text. The
+    /// contents of an item named `_`, such as `_.yaml`, are merged directly into its parent folder.
+    ///
+    /// An item without a suffix is a string, unless a boolean or a number prints exactly the same. The type of its
+    /// field has the last word: a `String` takes `123456`, and an `f64` takes `0.50`. An empty namespace, and items for
+    /// which `T` has no field, are logged as warnings.
+    pub fn typed<T: DeserializeOwned + Send + Sync + 'static>(&self) -> ConfigBuilder<T> {
+        ConfigBuilder {
+            client: self.client.clone(),
+            namespace: self.namespace.clone(),
+            validate: None,
+            options: ConfigOptions::default(),
+            keys: self.keys.clone(),
+            reading: Reading::Default,
+            is_passive: false,
+            confirms_manually: false,
+            turns: None,
+            is_once: false,
+            beginning: Beginning::InTurn,
+            ambiguous_label: None,
+            notice: |text| tracing::warn!("{text}"),
+        }
+    }
+}
+
+impl<T: DeserializeOwned + Send + Sync + 'static> ConfigBuilder<T> {
+    /// Replaces all options.
+    #[doc(hidden)]
+    pub fn options(mut self, options: ConfigOptions) -> Self {
+        self.options = options;
+        self
+    }
+
+    /// Adds a base namespace that supplies any values missing from this namespace.
+    ///
+    /// Base namespaces added earlier take precedence over those added later.
+    pub fn extends(mut self, namespace: impl Into<String>) -> Self {
+        self.options.extends.push(namespace.into());
+        self
+    }
+
+    /// Activates a profile. As in Spring, a document of a YAML or properties item applies only if its
+    /// `spring.config.activate.on-profile` matches the active profiles.
+    ///
+    /// Without this call, the profiles in `spring.profiles.active` are active, or else the profile `default`.
+    pub fn profile(mut self, name: impl Into<String>) -> Self {
+        self.options.profiles.push(name.into());
+        self
+    }
+
+    /// Selects the meaning of unquoted values.
+    #[doc(hidden)]
+    pub fn reading(mut self, reading: Reading) -> Self {
+        self.reading = reading;
+        self
+    }
+
+    /// Sets a validator, which receives the previous configuration, if any, and the new one.
+    ///
+    /// If the validator returns an error or takes longer than 5 s, the last valid configuration stays in use. The
+    /// validator runs on a separate thread, so it is allowed to block.
+    pub fn validate<E: std::fmt::Display>(
+        self,
+        check: impl Fn(Option<&T>, &T) -> Result<(), E> + Send + Sync + 'static,
+    ) -> Self {
+        self.check(move |old, new| check(old, new).map_err(Refusal::rejected))
+    }
+
+    /// Like [`validate`](Self::validate), but the callback can also report that the configuration does not fit the
+    /// type.
+    #[doc(hidden)]
+    pub fn check(
+        mut self,
+        check: impl Fn(Option<&T>, &T) -> Result<(), Refusal> + Send + Sync + 'static,
+    ) -> Self {
+        let check = Arc::new(check);
+        self.validate = Some(Arc::new(move |old, new| {
+            let check = check.clone();
+            tokio::task::spawn_blocking(move || check(old.as_deref(), &new))
+        }));
+        self
+    }
+
+    /// Sets an asynchronous validator, which may call other services. It is cancelled after 5 s.
+    ///
+    /// In all other respects, this works like [`validate`](Self::validate).
+    pub fn validate_async<E: std::fmt::Display, F>(
+        mut self,
+        check: impl Fn(Option<Arc<T>>, Arc<T>) -> F + Send + Sync + 'static,
+    ) -> Self
+    where
+        F: Future<Output = Result<(), E>> + Send + 'static,
+    {
+        self.validate = Some(Arc::new(move |old, new| {
+            let checking = check(old, new);
+            tokio::spawn(async move { checking.await.map_err(Refusal::rejected) })
+        }));
+        self
+    }
+
+    /// Caches the last valid configuration in this directory, readable only by this user.
+    ///
+    /// The cache is used if the store is unavailable at startup or has no valid configuration. It is not used if the
+    /// store rejects the credentials or permissions of the client.
+    ///
+    /// Several programs may share the directory, because a cache file is used only if its namespaces and key prefix
+    /// match. If the directory holds files from several clusters, the file must also list one of this client's
+    /// endpoints.
+    pub fn cache_dir(mut self, dir: impl Into<PathBuf>) -> Self {
+        self.options.cache_dir = Some(dir.into());
+        self
+    }
+
+    /// Sets the file with the private age keys that decrypt secrets, in place of [`Config::age_key_file`].
+    ///
+    /// Without a matching key, the reader rejects a release with encrypted secrets. It tries again when the file changes.
+    pub fn age_key_file(mut self, file: impl Into<PathBuf>) -> Self {
+        self.options.age_key_file = Some(file.into());
+        self
+    }
+
+    /// Sets how long [`open`](Self::open) waits for the store before it uses the cache; 5 s by default.
+    pub fn initial_timeout(mut self, timeout: Duration) -> Self {
+        self.options.initial_timeout = Some(timeout);
+        self
+    }
+
+    /// Sets the quiet period after which pending changes are applied together; 50 ms by default.
+    ///
+    /// If changes keep arriving, they are applied after ten times this duration.
+    pub fn debounce(mut self, pause: Duration) -> Self {
+        self.options.debounce = Some(pause);
+        self
+    }
+
+    /// Sets the id under which this reader reports, and by which a rollout to a percentage selects it. It should stay the
+    /// same across restarts. The default is `FOLKMOOT_READER_ID`, or else the host name.
+    pub fn id(mut self, id: impl Into<String>) -> Self {
+        self.options.id = Some(id.into());
+        self
+    }
+
+    /// Adds a label by which a rollout can select this reader. `FOLKMOOT_LABELS` adds more, as in `zone=eu,tier=web`.
+    pub fn label(mut self, name: impl Into<String>, value: impl Into<String>) -> Self {
+        let name = name.into();
+        let value = value.into();
+        let earlier = self.options.labels.insert(name.clone(), value.clone());
+        if earlier.is_some_and(|earlier| earlier != value) {
+            self.ambiguous_label = Some(name);
+        }
+        self
+    }
+
+    /// Neither reports nor takes part in rollouts and turns, as suits a program that only displays the configuration.
+    pub fn passive(mut self) -> Self {
+        self.is_passive = true;
+        self
+    }
+
+    /// Puts each change on trial until [`ConfigWatch::confirm`], as suits a program whose reload can fail.
+    ///
+    /// A configuration on trial is neither cached nor reported as running, and only a rollback replaces it. The program
+    /// must therefore confirm each change, also the first.
+    pub fn confirm_manually(mut self) -> Self {
+        self.confirms_manually = true;
+        self
+    }
+
+    /// Delivers a release only in this reader's turn, and not at all if another reader has rejected it (CF-22). Implies
+    /// [`confirm_manually`](Self::confirm_manually): the confirmation ends the turn.
+    ///
+    /// The start of a reader is a turn too. If none is free, the reader begins with its cache, or else with the release
+    /// that [another reader runs](Source::Fallback). A reader that may not report takes a random delay instead of a
+    /// turn, and logs a warning.
+    pub fn in_turns(mut self, turns: Turns) -> Self {
+        self.turns = Some(turns);
+        self.confirm_manually()
+    }
+
+    /// Delivers the cached configuration first, so that a newer release waits for its turn. This suits a program that
+    /// keeps serving while its reader restarts.
+    #[doc(hidden)]
+    pub fn begin_with_cache(mut self) -> Self {
+        self.beginning = Beginning::Cached;
+        self
+    }
+
+    /// Delivers only the first configuration. The reader does not report, and never starts with another reader's release.
+    pub fn once(mut self) -> Self {
+        self.is_once = true;
+        self
+    }
+
+    /// Receives the warnings about turns, reports and the cache, for a program that has no log.
+    #[doc(hidden)]
+    pub fn on_notice(mut self, notice: fn(&str)) -> Self {
+        self.notice = notice;
+        self
+    }
+
+    /// Reads the configuration and starts watching it for changes.
+    ///
+    /// # Errors
+    /// If neither the store, the cache nor [another reader](Source::Fallback) has a valid configuration:
+    /// [`InvalidConfig`](crate::ErrorKind::InvalidConfig) if the store's configuration cannot be parsed or does not fit
+    /// the type, [`Rejected`](crate::ErrorKind::Rejected) if the validator rejects it,
+    /// [`Unavailable`](crate::ErrorKind::Unavailable) if the store does not answer.
+    ///
+    /// # Cancel safety
+    /// Dropping the future has no effect, except that a reader [in turns](Self::in_turns) may occupy one until its limit.
+    pub async fn open(self) -> Result<ConfigWatch<T>> {
+        let initial_timeout = self.options.initial_timeout.unwrap_or(INITIAL_TIMEOUT);
+        let task = self.into_task()?;
+        let handle = task.client.connections()?.handle.clone();
+
+        let start = runtime::within(&handle, Box::pin(task.start(initial_timeout))).await?;
+        let current = Arc::new(ArcSwap::new(start.first.candidate.loaded.clone()));
+        let (follower, reported) = Delivery::spawn(task.clone(), start, current.clone())?;
+
+        let last = current.clone();
+        // A forked child calls this to follow the store again, from the parent's last configuration.
+        let seen_values = task.seen_values.clone();
+        let restart = Box::new(move || {
+            let start = task.resume(last.load_full());
+            let (follower, _) = Delivery::spawn(task.clone(), start, last.clone())?;
+            Ok(follower)
+        });
+
+        // A publisher that waits for the readers must find this one from now on.
+        let first_report = async { tokio::time::timeout(FIRST_REPORT_MAX, reported).await };
+        // The channel only closes. After a timeout, the reader starts anyway.
+        let _ = runtime::within(&handle, first_report).await;
+
+        let follower = ArcSwap::from_pointee(follower);
+        Ok(ConfigWatch::new(Shared { current, follower, seen_values, restart }))
+    }
+
+    /// Checks the options, and completes them with their defaults.
+    fn into_task(self) -> Result<ConfigTask<T>> {
+        if let Some(name) = &self.ambiguous_label {
+            return Err(Error::invalid(format!("label has two values, give it one label={name:?}")));
+        }
+        if let Some(Turns { percent, .. }) = self.turns
+            && !(1..=100).contains(&percent)
+        {
+            return Err(Error::invalid(format!("share of a turn must be from 1 to 100 percent={percent}")));
+        }
+
+        let reading = if self.options.spring_properties {
+            Reading::Spring
+        } else if self.options.as_written {
+            Reading::Written
+        } else {
+            self.reading
+        };
+        let selection = Selection::new(reading, self.options.profiles.clone())?;
+
+        let ConfigOptions { extends, cache_dir, debounce, id, labels, age_key_file, .. } = self.options;
+        let mut keys = self.keys;
+        keys.file = age_key_file.or(keys.file);
+
+        // In `extends` the first namespace takes precedence, and in `namespaces` the last.
+        let mut namespaces: Vec<String> = extends.into_iter().rev().collect();
+        namespaces.push(self.namespace.clone());
+        for namespace in &namespaces {
+            check_namespace(namespace)?;
+        }
+
+        let connections = self.client.connections()?;
+        let cache = cache_dir.map(|dir| Cache {
+            dir,
+            namespaces: namespaces.clone(),
+            prefix: self.client.keys().key(b""),
+            profiles: self.options.profiles,
+            endpoints: connections.options.endpoints.iter().map(ConfiguredEndpoint::name).collect(),
+        });
+
+        let turns = if self.is_passive { None } else { self.turns };
+        let has_releases = !namespaces.iter().all(|name| is_plain(name));
+        if !has_releases && (id.is_some() || !labels.is_empty()) {
+            (self.notice)(
+                "id and labels have no effect on plain keys, which have neither reports nor rollouts",
+            );
+        }
+        let reports = turns.is_some() || (has_releases && !self.is_passive);
+        let identity = if reports { Some(Identity::new(id, labels)?) } else { None };
+
+        Ok(ConfigTask {
+            identity,
+            keys,
+            seen_values: SeenValues::default(),
+            confirms_manually: self.confirms_manually,
+            turns,
+            is_once: self.is_once,
+            beginning: self.beginning,
+            notice: self.notice,
+            client: self.client,
+            namespaces,
+            selection,
+            validate: self.validate,
+            cache,
+            debounce: debounce.unwrap_or(DEBOUNCE),
+        })
+    }
+}

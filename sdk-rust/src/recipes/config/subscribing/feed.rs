@@ -1,0 +1,164 @@
+//! Follows the namespaces of one reader, through outages and failed watches.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures_util::future::select_all;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::layer;
+use crate::backoff::Backoff;
+use crate::client::Client;
+use crate::error::{Error, ErrorKind, Result};
+use crate::outage::RetryLog;
+use crate::pages::is_too_large;
+use crate::recipes::config::formats::tree::Items;
+use crate::recipes::config::releases::ledger;
+use crate::recipes::config::releases::report::Identity;
+use crate::view::{PrefixView, REREAD_PAUSE, ViewEvent};
+
+/// Changes that keep arriving are delivered after this many debounce periods.
+const DEBOUNCES_MAX: u32 = 10;
+
+/// The content of all namespaces. The lists have one element for each.
+#[derive(Clone, Default)]
+pub(super) struct Received {
+    pub layers: BTreeMap<String, Items>,
+    pub releases: Vec<i64>,
+    pub revisions: Vec<i64>,
+    /// Equal for all readers that have received the same writes. It reveals nothing about the values.
+    pub version: String,
+    pub is_stale: bool,
+}
+
+impl Received {
+    pub fn revision(&self) -> i64 {
+        self.revisions.iter().copied().max().unwrap_or(0)
+    }
+}
+
+pub(super) enum Update {
+    Received(Received),
+    Stale,
+    TooLarge(Error),
+}
+
+pub(super) struct Feed {
+    client: Client,
+    namespaces: Vec<String>,
+    identity: Option<Identity>,
+    debounce: Duration,
+    /// One for each namespace, or none.
+    views: Vec<PrefixView>,
+    backoff: Backoff,
+    retry_log: RetryLog,
+    /// Time before the next attempt to connect.
+    pause: Duration,
+}
+
+impl Feed {
+    pub fn new(
+        client: Client,
+        namespaces: Vec<String>,
+        identity: Option<Identity>,
+        debounce: Duration,
+    ) -> Self {
+        Self {
+            client,
+            namespaces,
+            identity,
+            debounce,
+            views: Vec::new(),
+            backoff: Backoff::default(),
+            retry_log: RetryLog::default(),
+            pause: Duration::ZERO,
+        }
+    }
+
+    /// Starts to follow all namespaces, and returns their content. One that is too large is an `InvalidConfig` error.
+    pub async fn connect(&mut self) -> Result<Received> {
+        let mut views = Vec::new();
+        for namespace in &self.namespaces {
+            match layer::open(&self.client, namespace).await {
+                Err(error) if is_too_large(&error) => return Err(error.with_kind(ErrorKind::InvalidConfig)),
+                view => views.push(view?),
+            }
+        }
+
+        self.views = views;
+        self.backoff.reset();
+        Ok(self.received())
+    }
+
+    /// Returns the current content of the views, as this reader receives it.
+    fn received(&self) -> Received {
+        let mut received = Received::default();
+        let mut writes = Vec::new();
+        for (namespace, view) in self.namespaces.iter().zip(&self.views) {
+            let (release, items) = layer::read(namespace, view, self.identity.as_ref());
+            writes.push(layer::writes(namespace, view, &items));
+            received.layers.insert(namespace.clone(), items);
+            received.releases.push(release);
+            received.revisions.push(view.revision());
+            received.is_stale |= view.is_stale();
+        }
+
+        received.version = ledger::digest(&ledger::encode(&writes));
+        received
+    }
+
+    /// Waits for the next update. Returns `None` if the client was closed. Dropping the future can lose a change.
+    pub async fn next(&mut self) -> Option<Update> {
+        // Follow the views while there are any. Without them, the code after the loop reads the configuration anew.
+        while !self.views.is_empty() {
+            match self.event().await {
+                Ok(ViewEvent::Stale) => return Some(Update::Stale),
+                // A `Change` with the differences, if any, follows.
+                Ok(ViewEvent::Reset) => {}
+                // The configuration may have changed during an outage, so it is read before it counts as fresh.
+                Ok(ViewEvent::Change(_) | ViewEvent::Fresh) => {
+                    self.retry_log.succeeded();
+                    self.settle().await;
+                    return Some(Update::Received(self.received()));
+                }
+                Err(error) if error.kind() == ErrorKind::Closed => return None,
+                Err(error) => {
+                    self.retry_log.failed(&self.namespaces.join(","), "configuration watch failed", &error);
+                    self.views.clear();
+                }
+            }
+        }
+
+        sleep(std::mem::take(&mut self.pause)).await;
+        match self.connect().await {
+            Ok(received) => Some(Update::Received(received)),
+            Err(error) if error.kind() == ErrorKind::Closed => None,
+            Err(error) if is_too_large(&error) => {
+                self.pause = REREAD_PAUSE + self.backoff.next();
+                Some(Update::TooLarge(error))
+            }
+            // Also if the store has rejected the request, the latest configuration is unknown.
+            Err(error) => {
+                self.retry_log.failed(&self.namespaces.join(","), "configuration could not be read", &error);
+                self.pause = self.backoff.next_after(&error);
+                Some(Update::Stale)
+            }
+        }
+    }
+
+    /// Waits for the next event of any view. There must be at least one view.
+    async fn event(&mut self) -> Result<ViewEvent> {
+        let events: Vec<_> = self.views.iter_mut().map(|view| Box::pin(view.next())).collect();
+        let (event, ..) = select_all(events).await;
+        event
+    }
+
+    /// Waits until no change has arrived for one debounce period, but for about [`DEBOUNCES_MAX`] periods at most.
+    async fn settle(&mut self) {
+        let until = Instant::now() + self.debounce * DEBOUNCES_MAX;
+        while Instant::now() < until {
+            // An error can be ignored here, because the next event repeats it if the problem persists.
+            let Ok(Ok(_)) = timeout(self.debounce, self.event()).await else { return };
+        }
+    }
+}

@@ -1,0 +1,249 @@
+//! Read handle for a configuration that is kept in sync with the store by the task in [`super::delivery`].
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use arc_swap::{ArcSwap, Guard};
+use futures_util::Stream;
+use serde_json::Value;
+use tokio::sync::{mpsc, oneshot, watch};
+
+use super::builder::{ConfigChange, ConfigEvent, Rejection, Source};
+use super::delivery::{Call, Request};
+use super::reporter::Progress;
+use crate::error::{Error, Result};
+use crate::recipes::config::formats::tree::{self, Items};
+use crate::recipes::config::secrets::redact::SeenValues;
+use crate::recipes::wait_queue::WITHDRAWAL_MAX;
+use crate::runtime;
+
+pub(super) struct Loaded<T> {
+    pub value: Arc<T>,
+    pub tree: Value,
+    pub revision: i64,
+    pub source: Source,
+    /// The items as stored, so with their ciphertexts.
+    pub layers: BTreeMap<String, Items>,
+    /// Whether a value was decrypted.
+    pub has_secrets: bool,
+}
+
+impl<T> Loaded<T> {
+    pub fn has_same_values(&self, other: &Self) -> bool {
+        std::ptr::eq(self, other) || tree::is_same(&self.tree, &other.tree)
+    }
+}
+
+pub(super) struct State<T> {
+    pub loaded: Arc<Loaded<T>>,
+    /// Counts the returns to the accepted configuration. Each needs a confirmation, also from a program that has skipped
+    /// the change before it.
+    pub returns: u64,
+    /// The most recently rejected update, with its sequence number.
+    pub rejected: Option<(u64, Rejection)>,
+    /// Whether the connection to the store is lost.
+    pub is_stale: bool,
+}
+
+/// The task that follows the store in one process. Dropping it stops the task.
+pub(super) struct Follower<T> {
+    pub pid: u32,
+    pub states: watch::Receiver<State<T>>,
+    pub task: tokio::task::AbortHandle,
+    /// The reporter ends with its last sender.
+    pub progress: watch::Sender<Progress>,
+    pub call: mpsc::Sender<Call<T>>,
+}
+
+impl<T> Drop for Follower<T> {
+    fn drop(&mut self) {
+        if self.pid == runtime::pid() {
+            self.task.abort();
+        } else {
+            // The last receiver would take a lock that a thread of the parent may have held during the fork.
+            std::mem::forget((self.states.clone(), self.progress.clone(), self.call.clone()));
+        }
+    }
+}
+
+pub(super) struct Shared<T> {
+    pub current: Arc<ArcSwap<Loaded<T>>>,
+    pub follower: ArcSwap<Follower<T>>,
+    pub seen_values: SeenValues,
+    /// Starts another follower from `current`, in a forked child (CF-13).
+    pub restart: Box<dyn Fn() -> Result<Follower<T>> + Send + Sync>,
+}
+
+/// A configuration that is kept in sync with the store. Each clone receives the events independently.
+///
+/// In a forked child, it follows the store again from its first use on. It is stale until the store has responded.
+pub struct ConfigWatch<T> {
+    shared: Arc<Shared<T>>,
+    seen: Option<Arc<Loaded<T>>>,
+    returns: u64,
+    /// Number of the last rejection that this clone has delivered.
+    rejected: u64,
+    was_stale: bool,
+}
+
+/// Omits the values, which may be secrets.
+impl<T> std::fmt::Debug for ConfigWatch<T> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("ConfigWatch").finish_non_exhaustive()
+    }
+}
+
+impl<T> Clone for ConfigWatch<T> {
+    fn clone(&self) -> Self {
+        Self { shared: self.shared.clone(), seen: self.seen.clone(), ..*self }
+    }
+}
+
+impl<T> ConfigWatch<T> {
+    pub(super) fn new(shared: Shared<T>) -> Self {
+        Self { shared: Arc::new(shared), seen: None, returns: 0, rejected: 0, was_stale: false }
+    }
+
+    /// Returns the follower of this process. In a forked child, the first call starts a new one.
+    fn follower(&self) -> Result<Guard<Arc<Follower<T>>>> {
+        let follower = self.shared.follower.load();
+        if follower.pid == runtime::pid() {
+            return Ok(follower);
+        }
+
+        let restarted = (self.shared.restart)()?;
+        self.shared.follower.compare_and_swap(&*follower, Arc::new(restarted));
+        Ok(self.shared.follower.load())
+    }
+
+    /// Returns the last valid configuration, without taking a lock.
+    pub fn current(&self) -> Arc<T> {
+        // `is_stale` and `next` report a failure.
+        let _ = self.follower();
+        self.shared.current.load().value.clone()
+    }
+
+    /// Returns whether the connection to the store is lost, in which case the configuration may be outdated.
+    pub fn is_stale(&self) -> bool {
+        self.follower().ok().is_none_or(|follower| follower.states.borrow().is_stale)
+    }
+
+    /// Reports whether the program works with `change`, after
+    /// [`ConfigBuilder::confirm_manually`](crate::recipes::config::ConfigBuilder::confirm_manually). Publishers see the error, so it must
+    /// not contain a secret. Call it again when the outcome changes.
+    ///
+    /// A success caches the configuration. After an error, returns whether [`next`](Self::next) has another one to apply
+    /// and confirm: the last accepted one, or at the start that of the cache or of another reader.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the outcome may or may not be recorded.
+    pub async fn confirm(&self, change: &ConfigChange<T>, outcome: Result<(), String>) -> bool {
+        self.call(Request::Confirm(change.new.clone(), outcome)).await.unwrap_or(false)
+    }
+
+    /// Hides the values of `trees` and of all earlier configurations in the message of a callback (C-11). Used by the
+    /// language bindings.
+    #[doc(hidden)]
+    pub fn redact(&self, message: &str, trees: &[&Value]) -> String {
+        self.shared.seen_values.redact(message, trees)
+    }
+
+    /// Reports that the program has ended during the trial of `change`, and must not start again. Unlike an error in
+    /// [`confirm`](Self::confirm), this delivers no other configuration. Used by the CLI.
+    #[doc(hidden)]
+    pub async fn abandon(&self, change: &ConfigChange<T>, reason: String) {
+        self.call(Request::Abandon(change.new.clone(), reason)).await;
+    }
+
+    /// Takes back the program's rejection of the newest release, which is then delivered again, in turn.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the rejection may or may not remain.
+    pub async fn retry(&self) {
+        self.call(Request::Retry).await;
+    }
+
+    /// Sends a request to the follower, and returns whether another configuration has replaced a failed one. Returns
+    /// `None` if the client was closed, which `next` reports.
+    async fn call(&self, request: Request<T>) -> Option<bool> {
+        let call = self.follower().ok()?.call.clone();
+        let (reply, replied) = oneshot::channel();
+        call.send((request, reply)).await.ok()?;
+        replied.await.ok()
+    }
+
+    /// Ends the reports of this reader and its clones, and waits until the last one is deleted. Call it before the
+    /// process exits: otherwise publishers wait up to 10 s for this reader.
+    pub async fn withdraw(&self) {
+        let Ok(progress) = self.follower().map(|follower| follower.progress.clone()) else { return };
+        progress.send_modify(|progress| progress.is_withdrawn = true);
+
+        let Ok(handle) = runtime::private() else { return };
+        let ended = async { tokio::time::timeout(WITHDRAWAL_MAX, progress.closed()).await };
+        // If the store is unreachable, the lease expires.
+        let _ = runtime::within(&handle, ended).await;
+    }
+
+    /// Waits for the next event. The first one is the current configuration.
+    ///
+    /// Intermediate configurations may be skipped, but the latest is always delivered.
+    ///
+    /// # Errors
+    /// [`Closed`](crate::ErrorKind::Closed) if the client was closed.
+    ///
+    /// # Cancel safety
+    /// The future may be dropped and the method called again; nothing is lost.
+    pub async fn next(&mut self) -> Result<ConfigEvent<T>> {
+        let mut states = self.follower()?.states.clone();
+        loop {
+            if let Some(event) = self.take_event(&states.borrow_and_update()) {
+                return Ok(event);
+            }
+            states.changed().await.map_err(|_| Error::closed("the configuration"))?;
+        }
+    }
+
+    /// Returns the next event that this clone has not delivered, and marks it as delivered.
+    fn take_event(&mut self, state: &State<T>) -> Option<ConfigEvent<T>> {
+        let has_changed = self.seen.as_ref().is_none_or(|seen| !Arc::ptr_eq(seen, &state.loaded));
+        // A return to the accepted configuration needs a confirmation, even if this clone never saw the change.
+        let has_returned = self.returns != state.returns;
+        if has_changed || has_returned {
+            self.returns = state.returns;
+            let loaded = &state.loaded;
+            let old = self.seen.replace(loaded.clone());
+
+            let nothing = Value::Object(serde_json::Map::new());
+            let before = old.as_ref().map_or(&nothing, |old| &old.tree);
+            return Some(ConfigEvent::Changed(ConfigChange {
+                changed_paths: tree::changed(before, &loaded.tree),
+                old: old.as_ref().map(|old| old.value.clone()),
+                new: loaded.value.clone(),
+                revision: loaded.revision,
+                source: loaded.source,
+            }));
+        }
+
+        if let Some((number, rejection)) = &state.rejected
+            && *number > self.rejected
+        {
+            self.rejected = *number;
+            return Some(ConfigEvent::Rejected(rejection.clone()));
+        }
+
+        if state.is_stale != self.was_stale {
+            self.was_stale = state.is_stale;
+            return Some(if state.is_stale { ConfigEvent::Stale } else { ConfigEvent::Fresh });
+        }
+        None
+    }
+
+    /// Returns the events as a stream, which ends after an error. Clone the reader first to keep using
+    /// [`ConfigWatch::current`].
+    pub fn into_stream(self) -> impl Stream<Item = Result<ConfigEvent<T>>> + Send + Unpin
+    where
+        T: Send + Sync + 'static,
+    {
+        crate::stream::endless(self, |watch| Box::pin(watch.next()))
+    }
+}
