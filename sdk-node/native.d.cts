@@ -720,6 +720,9 @@ export interface Release {
   message: string
   paths: Array<string>
   revision: bigint
+  state: 'pending' | 'stable' | 'failed'
+  rejectedBy: string
+  reason: string
 }
 
 export interface ServiceEvent {

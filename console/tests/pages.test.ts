@@ -68,6 +68,7 @@ for (const store of ['Folkmoot', 'etcd']) {
       await expect(ui.row('strict')).toContainText('Rejected')
       await page.getByRole('link', { name: 'Releases' }).click()
       await expect(ui.row('more traffic')).toContainText('127.0.0.1')
+      await expect(ui.row('Release 3')).toContainText(/failed\s*on strict/)
       await ui.button('Roll back to this', 'Release 1').click()
       await expect(ui.dialog.locator('ins')).toContainText('rps: 10')
       await ui.confirm()

@@ -42,18 +42,8 @@ type diskCache struct {
 type cached struct {
 	content
 	clusterID uint64
-	// hasPassedTrial is set by a reader in turns. Other readers cache all that is valid.
-	hasPassedTrial bool
-	rejected       *rejectedRelease
-}
-
-// rejectedRelease is a release with which the next process must not start.
-type rejectedRelease struct {
-	Version string `json:"version"`
-	// Reason is nil if another reader has rejected the release.
-	Reason *string `json:"reason"`
-	// StopsRelease is set if the program has worked with the cached values.
-	StopsRelease bool `json:"stops_release"`
+	// hasPassedCheck is set by a reader in a rolling restart. Other readers cache all that is valid.
+	hasPassedCheck bool
 }
 
 type cacheFile struct {
@@ -66,9 +56,8 @@ type cacheFile struct {
 		Prefix    string                       `json:"prefix"`
 		Layers    map[string]map[string][]byte `json:"layers"`
 	} `json:"content"`
-	Releases       []int64          `json:"releases,omitempty"`
-	HasPassedTrial bool             `json:"has_passed_trial"`
-	Rejected       *rejectedRelease `json:"rejected"`
+	Releases       []int64 `json:"releases,omitempty"`
+	HasPassedCheck bool    `json:"has_passed_check"`
 }
 
 // fileName returns the last namespace, with a hash if there are other namespaces, profiles or a key prefix.
@@ -93,8 +82,7 @@ func (c *diskCache) write(entry *cached) error {
 		ClusterID:      strconv.FormatUint(entry.clusterID, 16),
 		Revision:       entry.revision,
 		Releases:       entry.releases,
-		HasPassedTrial: entry.hasPassedTrial,
-		Rejected:       entry.rejected,
+		HasPassedCheck: entry.hasPassedCheck,
 	}
 	file.Content.Endpoints = c.endpoints
 	file.Content.Prefix = base64.StdEncoding.EncodeToString([]byte(c.keyPrefix))
@@ -207,7 +195,7 @@ func (c *diskCache) load(path string) (*foundFile, error) {
 
 	isOwn := func(endpoint string) bool { return slices.Contains(c.endpoints, endpoint) }
 	return &foundFile{
-		cached:           cached{stored, clusterID, file.HasPassedTrial, file.Rejected},
+		cached:           cached{stored, clusterID, file.HasPassedCheck},
 		modified:         info.ModTime(),
 		listsOwnEndpoint: slices.ContainsFunc(file.Content.Endpoints, isOwn),
 	}, nil

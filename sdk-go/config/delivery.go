@@ -22,7 +22,7 @@ type failure struct {
 
 // delivery decides which configuration the program receives, and which one counts as accepted (CF-4, CF-22, CF-23).
 //
-// A valid configuration from the store is the target. It is delivered in the reader's turn, is on trial during the
+// A valid configuration from the store is the target. It is delivered in the reader's batch, is checked during the
 // change callback, and is then accepted. Only an accepted configuration is cached, and reported as running. One
 // goroutine owns all fields.
 type delivery[T any] struct {
@@ -44,19 +44,19 @@ type delivery[T any] struct {
 	accepted *candidate[T]
 	// rejection is the callback's rejection of the target.
 	rejection *failure
-	// turn numbers the requests for a turn. A grant is valid only for its request.
-	turn uint64
-	trial[T]
+	// isRetrying is set if the program has taken its rejection back, and may try again although the release has failed.
+	isRetrying bool
+	// ticket numbers the requests for a slot. A grant is valid only for its request.
+	ticket uint64
+	checkPeriod[T]
 }
 
 func newDelivery[T any](l *loader[T], reader *Reader[T], reporter *reporter, start beginning[T]) *delivery[T] {
 	d := &delivery[T]{loader: l, reader: reader, reporter: reporter, opened: make(chan error, 1), newest: start.newest}
 	d.isStale = start.newest == nil
-	d.mayFallBack = start.first.source != Fallback
-	d.spare = start.spare
-	d.inherit(start.rejected)
+	d.earlier = start.earlier
 	d.deliver(start.first)
-	d.isRoutineStart = start.isProven || start.first.source != Live
+	d.isRoutineStart = start.isRoutine
 	return d
 }
 
@@ -68,18 +68,13 @@ func (d *delivery[T]) run(ctx context.Context, updates <-chan update) {
 	}
 
 	isOpen := false
-	var stopped string
 	// A validator or a callback that fails because the reader closes has not rejected the release.
 	for ctx.Err() == nil {
-		news, validity := d.reporter.news.get()
-		if news.stopped != stopped {
-			stopped = news.stopped
-			d.rememberStop(stopped)
-		}
-		d.advance(news.granted == d.turn)
+		granted, validity := d.reporter.granted.get()
+		d.advance(granted == d.ticket)
 		d.publish()
 
-		if d.accepted == nil && d.failing != nil && !d.isOnTrial {
+		if d.accepted == nil && d.failing != nil && !d.isChecking {
 			d.opened <- store.Errorf(store.Rejected, "%s", d.failing.reason)
 			return
 		}
@@ -100,6 +95,7 @@ func (d *delivery[T]) run(ctx context.Context, updates <-chan update) {
 			d.retry()
 		case <-d.nextLookAtKey():
 			if keyFileDigest(d.keyFile) != d.keyDigest {
+				d.isRetrying = true
 				d.receive(ctx, d.newest)
 			}
 		case <-validity.Done():
@@ -131,18 +127,21 @@ func (d *delivery[T]) handleUpdate(ctx context.Context, message update) {
 // receive makes the store's content the target, or announces that it is invalid.
 func (d *delivery[T]) receive(ctx context.Context, newest *received) {
 	hasSameItems := d.newest != nil && d.newest.layers.equal(newest.layers)
-	// A new release ends the rejection of the previous one, and needs a new turn.
+	// Another reader has only changed the state of the release, which needs neither a validation nor a new response.
+	if hasSameItems && !d.isTooLarge && newest.differsOnlyInState(d.newest) {
+		d.newest.statuses = newest.statuses
+		return
+	}
+
+	// A new release ends the rejection of the previous one, and needs a new slot.
 	if !hasSameItems || d.newest.version != newest.version {
-		d.inherit(nil)
-		d.turn++
+		d.rejection = nil
+		d.isRetrying = false
+		d.ticket++
 		// A failure that began before this release is not its fault.
 		if d.failing != nil {
 			d.failing = &failure{reason: d.failing.reason}
 		}
-	}
-	// A process that has started during an outage receives the rejected release only now.
-	if d.newest == nil {
-		d.inherit(d.remembered(newest.version))
 	}
 
 	isAnnounced := hasSameItems && d.invalid != nil && !d.isTooLarge
@@ -189,20 +188,20 @@ func (d *delivery[T]) usableTarget() *candidate[T] {
 func (d *delivery[T]) isTargetDelivered() bool { return d.delivered.hasValuesOf(d.usableTarget()) }
 
 // advance delivers the target, if the program may receive it now.
-func (d *delivery[T]) advance(hasTurn bool) {
+func (d *delivery[T]) advance(hasSlot bool) {
 	target := d.usableTarget()
 	isUnchanged := d.isTargetDelivered()
 	switch {
 	case target == nil:
 	case isUnchanged && d.delivered.source == Live:
 		d.renumber(target.content)
-	case d.isOnTrial:
-		// Only a rollback follows a trial without a turn.
+	case d.isChecking:
+		// Only a rollback follows a health check period without a slot.
 		if !isUnchanged && target.hasValuesOf(d.accepted) {
 			d.deliver(target)
 		}
-	// Equal values need no turn: they only replace those from the cache or a fallback.
-	case isUnchanged || hasTurn || d.turns == nil:
+	// Equal values need no slot: they only replace those from the cache or a fallback.
+	case isUnchanged || (hasSlot || d.restart == nil) && !d.isStopped():
 		d.deliver(target)
 	}
 }
@@ -216,7 +215,7 @@ func (d *delivery[T]) renumber(stored content) {
 	d.delivered = &candidate[T]{d.delivered.parsed, stored}
 	if d.accepted != nil && d.accepted.parsed == d.delivered.parsed {
 		d.accepted = d.delivered
-		d.save(d.accepted, nil)
+		d.save(d.accepted, false)
 	}
 }
 
@@ -224,20 +223,21 @@ func (d *delivery[T]) renumber(stored content) {
 func (d *delivery[T]) deliver(next *candidate[T]) {
 	d.delivered = next
 	d.isRoutineStart = false
-	d.turn++
+	d.ticket++
 	if d.apply == nil {
 		d.accept()
 		return
 	}
-	d.isOnTrial = true
+	d.isChecking = true
 	d.needsCall = true
 }
 
 func (d *delivery[T]) accept() {
 	d.accepted = d.delivered
-	d.isOnTrial = false
+	d.isChecking = false
 	d.failing = nil
-	d.save(d.accepted, d.rejectedRelease())
+	d.earlier = nil
+	d.save(d.accepted, d.rejection != nil)
 }
 
 // publish passes the state to the program, and then to the meters and the reporter.
@@ -252,18 +252,21 @@ func (d *delivery[T]) publish() {
 	// A needless report would cost the reader its place in the queue.
 	now := d.progress()
 	if before, _ := d.reporter.progress.get(); !reflect.DeepEqual(before, now) {
+		if now.phase == phaseStopped && before.phase != phaseStopped {
+			d.warn("release stopped", "reason", now.rejection)
+		}
 		d.reporter.progress.set(now)
 	}
 }
 
 // progress returns the response to the newest configuration, as far as there is evidence.
 func (d *delivery[T]) progress() progress {
-	now := progress{revisions: d.newest.revisions, version: d.newest.version, proven: d.provenReleases(), turn: d.turn}
+	now := progress{revisions: d.newest.revisions, version: d.newest.version, statuses: d.newest.statuses, ticket: d.ticket}
 	if d.accepted != nil {
 		now.releases = d.accepted.releases
 	}
 
-	hasTriedTarget := d.isTargetDelivered() && !d.isOnTrial
+	hasTriedTarget := d.isTargetDelivered() && !d.isChecking
 	objection := d.rejection
 	if d.invalid != nil {
 		objection = &failure{reason: messageOf(d.invalid), blamesRelease: true}
@@ -271,46 +274,39 @@ func (d *delivery[T]) progress() progress {
 		objection = d.failing
 	}
 	if objection != nil {
-		now.rejection = &failure{objection.reason, objection.blamesRelease && d.hasWorked()}
+		now.rejection = objection.reason
+		// The failure of a program that has never worked is no evidence against a release.
+		if objection.blamesRelease && d.accepted != nil {
+			now.outcome = outcomeRejected
+		}
+	} else if hasTriedTarget {
+		now.outcome = outcomeAccepted
 	}
-	now.hasResponded = objection != nil || hasTriedTarget
 
 	switch {
-	case d.isOnTrial:
-		now.phase = phaseTrial
-	case now.hasResponded:
+	case d.isChecking:
+		now.phase = phaseChecking
+	case objection != nil || hasTriedTarget:
 		now.phase = phaseSettled
+	case d.isStopped():
+		now.phase = phaseStopped
+		now.rejection = d.newest.statuses.stopReason(d.newest.version)
 	default:
 		now.phase = phaseWaiting
 	}
 
 	switch {
-	case !d.isRoutineStart || !d.isOnTrial:
-		now.trial = trialTurn
+	case !d.isRoutineStart || !d.isChecking:
+		now.check = checkChange
 	case d.isTargetDelivered():
-		now.trial = trialRepeatsNewest
+		now.check = checkRepeatsNewest
 	default:
-		now.trial = trialRepeatsEarlier
+		now.check = checkRepeatsEarlier
 	}
 	return now
 }
 
-// provenReleases returns the releases with which a new reader may start.
-func (d *delivery[T]) provenReleases() []int64 {
-	good := d.accepted
-	// A cache or a fallback has passed an earlier trial, and a deployment may replace all readers during this one.
-	if good == nil && d.isOnTrial && (d.isRoutineStart || d.delivered.source != Live) {
-		good = d.delivered
-	}
-	if good == nil {
-		return nil
-	}
-
-	releases := slices.Clone(good.releases)
-	for index, namespace := range d.namespaces {
-		if releases[index] == 0 && len(good.layers[namespace]) == 0 {
-			releases[index] = unpublished
-		}
-	}
-	return releases
+// isStopped reports whether the program must not try the newest release.
+func (d *delivery[T]) isStopped() bool {
+	return !d.isRetrying && !mayTry(d.newest.statuses.state(d.newest.version), d.accepted != nil)
 }

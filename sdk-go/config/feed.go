@@ -33,8 +33,14 @@ type content struct {
 type received struct {
 	content
 	revisions []int64
+	statuses  statuses
 	// version is equal for all readers that have received the same writes. It reveals nothing about the values.
 	version string
+}
+
+func (r *received) differsOnlyInState(other *received) bool {
+	hasSamePuts := slices.EqualFunc(r.statuses, other.statuses, func(a, b status) bool { return a.changedAt == b.changedAt })
+	return hasSamePuts && r.version == other.version && !reflect.DeepEqual(r.statuses, other.statuses)
 }
 
 // update is a message of the feed. It has neither content nor an error if the store has only become unreachable.
@@ -195,38 +201,64 @@ func (f *feed) read() *received {
 	var writes []any
 	for index, view := range f.views {
 		namespace := f.namespaces[index]
-		release, items := readLayer(namespace, view, f.identity)
+		layer, items := readLayer(namespace, view, f.identity)
 		all.layers[namespace] = items
-		all.releases = append(all.releases, release)
+		all.releases = append(all.releases, layer.release)
 		all.revisions = append(all.revisions, view.Revision())
-		writes = append(writes, writesOf(namespace, view, items))
+		writes = append(writes, []any{layer.retries, writesOf(namespace, view, items)})
+		if f.identity != nil && !isPlain(namespace) {
+			all.statuses = append(all.statuses, layer)
+		}
 	}
 	all.revision = slices.Max(all.revisions)
 	all.version = digest(encode(writes))
 	return all
 }
 
-// readLayer returns the release that a reader receives, or 0, and its items.
-func readLayer(namespace string, view *store.View, reader *identity) (int64, itemSet) {
+// readLayer returns the release that a reader receives, and its items.
+func readLayer(namespace string, view *store.View, reader *identity) (status, itemSet) {
 	items := itemsOf(namespace, view.Values())
 	if isPlain(namespace) {
 		removeFolders(items)
-		return 0, items
+		return status{}, items
 	}
 
 	// A damaged head must not stop a program, so it counts as missing.
 	var newest head
-	if json.Unmarshal(view.Get(keyOf(namespace, headName)).GetValue(), &newest) != nil {
-		return 0, items
+	headKV := view.Get(keyOf(namespace, headName))
+	if json.Unmarshal(headKV.GetValue(), &newest) != nil {
+		newest = head{}
 	}
+	isReleased := newest.Items == items.digest()
+
+	s := status{namespace: namespace, rollout: newest.Rollout, release: newest.Release, retries: newest.Retries}
+	s.headRevision = headKV.GetModRevision()
+	for _, kv := range view.Values() {
+		if !strings.HasPrefix(string(kv.Key), keyOf(namespace, stateName)) {
+			s.changedAt = max(s.changedAt, kv.ModRevision)
+		}
+	}
+	stable := newest.Stable
+	if storedState(view.Get(keyOf(namespace, stateName)), s.headRevision, false) == stateStable {
+		stable = newest.Release
+	}
+
 	staged := view.Get(keyOf(namespace, stagedName))
 	if staged != nil && newest.Rollout.selects(namespace, reader) {
 		if changes, err := decodeChanges(staged.Value); err == nil {
 			items.apply(changes)
-			return newest.Rollout.Release, items
+			s.isSelected = true
+			s.release = newest.Rollout.Release
 		}
 	}
-	return newest.Release, items
+
+	isKnownStable := !isReleased || s.release == stable
+	s.findings = readFindings(view.Get(s.stateKey()))
+	s.state = storedState(view.Get(s.stateKey()), s.headRevision, isKnownStable)
+	if !isKnownStable {
+		s.fallback = stable
+	}
+	return s, items
 }
 
 func itemsOf(namespace string, kvs []*mvccpb.KeyValue) itemSet {

@@ -8,7 +8,6 @@ import (
 	"maps"
 	"slices"
 	"strconv"
-	"time"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -16,23 +15,16 @@ import (
 	"github.com/folkmoot/folkmoot/sdk-go/internal/store"
 )
 
-// suspectAgeMax is the age up to which a release without a trial is suspected of a failed start. Later, the cause more
-// likely lies elsewhere, and the values before that release may be out of date.
-const suspectAgeMax = 10 * time.Minute
-
 type releaseKind string
 
 const (
 	kindPublish releaseKind = "publish"
 	kindRollout releaseKind = "rollout"
-	kindPromote releaseKind = "promote"
 )
 
 // record describes one release. Its values lie in a key of their own.
 type record struct {
-	Kind    releaseKind `json:"kind"`
-	Rollout *rollout    `json:"rollout"`
-	TimeMs  int64       `json:"time_ms"`
+	Kind releaseKind `json:"kind"`
 	// Changes holds the digests by path, and nil for a removal.
 	Changes map[string]*string `json:"changes"`
 	// IsPartial is set if the next record continues this one, so that its state never existed.
@@ -50,6 +42,8 @@ type history struct {
 	records   map[int64]*record
 	// oldest is the first release whose state is complete.
 	oldest int64
+	// stable is kept even if it is older.
+	stable int64
 }
 
 // parsedBytes estimates the memory of a JSON record after it is decoded.
@@ -100,6 +94,7 @@ func readHistory(ctx context.Context, connection *store.Store, namespace string)
 		last = max(last, int64(number))
 	}
 
+	h.stable = newest.Stable
 	// A state before a missing record may be incomplete.
 	h.oldest = last
 	for h.oldest > newest.Oldest && h.records[h.oldest-1] != nil {
@@ -137,34 +132,9 @@ func (h *history) manifest(release int64) map[string]int64 {
 	return storedIn
 }
 
-// predecessor returns the stable release that a release has replaced, if that has recently brought new values; else 0.
-func (h *history) predecessor(release int64, now time.Time) int64 {
-	// The values before a rollback were taken back on purpose.
-	entry := h.records[release]
-	if entry == nil || !slices.Contains([]releaseKind{kindPublish, kindRollout, kindPromote}, entry.Kind) {
-		return 0
-	}
-	// The publisher's clock may be ahead of this one.
-	if now.Sub(time.UnixMilli(entry.TimeMs)).Abs() > suspectAgeMax {
-		return 0
-	}
-
-	var previous int64
-	for number, earlier := range h.records {
-		if number < release && earlier.Kind != kindRollout {
-			previous = max(previous, number)
-		}
-	}
-	// A schema may precede the first items, and a program must not start without any.
-	if len(h.manifest(previous)) == 0 {
-		return 0
-	}
-	return previous
-}
-
 // readItems returns the items of a release, or nil if they are no longer complete.
 func (h *history) readItems(ctx context.Context, connection *store.Store, release int64) (itemSet, error) {
-	if entry := h.records[release]; entry == nil || entry.IsPartial || release < h.oldest {
+	if entry := h.records[release]; entry == nil || entry.IsPartial || release < h.oldest && release != h.stable {
 		return nil, nil
 	}
 

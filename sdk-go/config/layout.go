@@ -15,12 +15,14 @@ import (
 
 // The names of the keys below config/NAMESPACE/.
 const (
-	headName      = "head"
-	stagedName    = "head.staged"
-	itemsFolder   = "items/"
-	recordsFolder = "releases/"
-	valuesFolder  = "values/"
-	readersFolder = "readers/"
+	headName         = "head"
+	stagedName       = "head.staged"
+	stateName        = "head.state"
+	rolloutStateName = "head.state.rollout"
+	itemsFolder      = "items/"
+	recordsFolder    = "releases/"
+	valuesFolder     = "values/"
+	readersFolder    = "readers/"
 )
 
 const (
@@ -44,7 +46,7 @@ func itemsPrefix(namespace string) string {
 	return keyOf(namespace, itemsFolder)
 }
 
-// ownIndex returns the index of the last namespace with releases, or -1. A reader takes its turns there.
+// ownIndex returns the index of the last namespace with releases, or -1. A reader joins its batches there.
 func ownIndex(namespaces []string) int {
 	index := len(namespaces) - 1
 	for index >= 0 && isPlain(namespaces[index]) {
@@ -67,6 +69,14 @@ func (s itemSet) apply(changes map[string]*string) {
 	}
 }
 
+func (s itemSet) digest() string {
+	digests := map[string]string{}
+	for path, value := range s {
+		digests[path] = digest([]byte(value))
+	}
+	return digest(encode(digests))
+}
+
 // layers holds the items of a reader by their namespaces.
 type layers map[string]itemSet
 
@@ -85,6 +95,11 @@ func (l layers) isEmpty() bool {
 type head struct {
 	// Release is the one that the items hold.
 	Release int64 `json:"release"`
+	// Items is the digest of its items, which reveals a plain put.
+	Items string `json:"items"`
+	// Stable is the stable release when the head was written, or 0.
+	Stable  int64 `json:"stable"`
+	Retries int64 `json:"retries"`
 	// Oldest is the first release whose state is complete.
 	Oldest  int64    `json:"oldest"`
 	Rollout *rollout `json:"rollout"`

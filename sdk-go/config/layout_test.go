@@ -17,6 +17,34 @@ func TestCF22_DigestsUseOnlyTheEscapesOfRust(t *testing.T) {
 	equal(t, string(encode("<\u2028\\u2028\n")), "\"<\u2028\\\\u2028\\n\"")
 }
 
+func TestCF26_TheRulesForReleasesEqualThoseOfRust(t *testing.T) {
+	type vector struct {
+		Rule       string
+		State      releaseState
+		Start      startFacts
+		Evidence   evidence
+		Result     any
+		IsOpen     bool `json:"is_open"`
+		HasFailure bool `json:"has_failure"`
+		HasWorked  bool `json:"has_worked"`
+	}
+	for _, v := range vectors.Load[vector](t, "../testdata/release_rules.json") {
+		if v.Evidence.Outcome == "failed_later" {
+			continue
+		}
+		results := map[string]any{
+			"state":   stateOf(v.IsOpen, v.HasFailure),
+			"start":   []any{v.Start.needsSlot(), v.Start.order(false), v.Start.order(true)},
+			"may_try": mayTry(v.State, v.HasWorked),
+			"decide":  v.Evidence.decide(),
+		}
+		if v.Result == nil {
+			v.Result = noChange
+		}
+		equal(t, string(encode(results[v.Rule])), string(encode(v.Result)))
+	}
+}
+
 func TestCF8_PositionsEqualThoseOfRust(t *testing.T) {
 	type vector struct {
 		Namespace, ID string
@@ -68,7 +96,7 @@ func TestCF6_ADamagedCacheNeverYieldsOtherItems(t *testing.T) {
 }
 
 func FuzzRecordsFromTheStore(f *testing.F) {
-	f.Add(reportAt(1, 1, phaseTrial).Value)
+	f.Add(reportAt(1, 1, phaseChecking).Value)
 	f.Add([]byte("\n\x08\n\x01a\x12\x03\n\x01b"))
 	f.Add([]byte("folkmoot-age:0:Ci0tLSA="))
 	f.Fuzz(func(t *testing.T, record []byte) {
@@ -79,11 +107,11 @@ func FuzzRecordsFromTheStore(f *testing.F) {
 			t.Fatal("decrypted without a key")
 		}
 
-		// No report holds a turn beyond the longest limit.
+		// No report holds a slot beyond the longest limit.
 		start := time.Unix(1, 0)
-		queue := newTurnQueue()
+		queue := newBatchQueue()
 		queue.put(&mvccpb.KeyValue{Value: record, Lease: 1, ModRevision: 1})
-		queue.standing("v", 2, 1, start)
-		equal(t, queue.standing("v", 2, 1, start.Add(turnLimitMax)).state, turnGranted)
+		queue.hasSlot(2, 1, start)
+		equal(t, queue.hasSlot(2, 1, start.Add(batchLimitMax)), true)
 	})
 }

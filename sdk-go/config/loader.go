@@ -38,7 +38,7 @@ func (c *candidate[T]) hasValuesOf(other *candidate[T]) bool {
 	return c != nil && other != nil && reflect.DeepEqual(c.tree, other.tree)
 }
 
-// loader builds typed configurations from the store, the cache or another reader's release.
+// loader builds typed configurations from the store, the stable release or the cache.
 type loader[T any] struct {
 	*settings
 	tasks      *tasks
@@ -172,39 +172,47 @@ func (s *settings) warnOfEmptyNamespaces(now, before layers) {
 	}
 }
 
-// loadCached returns nil if there is no cached configuration, or if it is invalid for this program.
-func (l *loader[T]) loadCached(ctx context.Context) *candidate[T] {
-	entry := l.readCache()
-	if entry == nil {
-		return nil
+// earlier holds the items of the stable release or of the cache. The validator sees them only if they are needed.
+type earlier struct {
+	content
+	source Source
+}
+
+// nextEarlier returns the first valid configuration or nil, and the choices after it.
+func (l *loader[T]) nextEarlier(ctx context.Context, choices []earlier) (*candidate[T], []earlier) {
+	for index, next := range choices {
+		loaded, err := l.load(ctx, next.content, next.source, nil)
+		if err == nil {
+			return loaded, choices[index+1:]
+		}
+		l.warn(next.source.describe()+" cannot be used", "error", err)
 	}
-	loaded, err := l.load(ctx, entry.content, DiskCache, nil)
-	if err != nil {
-		l.warn("cached configuration cannot be used", "error", err)
+	return nil, nil
+}
+
+func (s Source) describe() string {
+	switch s {
+	case DiskCache:
+		return "the cached configuration"
+	case Fallback:
+		return "the stable release"
 	}
-	return loaded
+	return "the newest release"
 }
 
 // save caches a configuration that the program has accepted.
-func (l *loader[T]) save(accepted *candidate[T], rejected *rejectedRelease) {
-	if l.cache == nil {
-		return
-	}
-	if accepted.source == DiskCache {
-		// The values are not stored again, but their success turns a rejection into a stop.
-		if rejected != nil {
-			l.remember(rejected)
-		}
+func (l *loader[T]) save(accepted *candidate[T], isReturn bool) {
+	if l.cache == nil || accepted.source == DiskCache {
 		return
 	}
 
 	before := l.readCache()
 	isOlder := before != nil && before.revision > accepted.revision && !before.layers.equal(accepted.layers)
-	if isOlder && accepted.source == Live && rejected == nil {
+	if isOlder && accepted.source == Live && !isReturn {
 		l.warn("store is older than the cached configuration, it was restored from a backup",
 			"cached", before.revision, "live", accepted.revision)
 	}
-	l.writeCache(&cached{accepted.content, l.store.ClusterID(), l.turns != nil, rejected})
+	l.writeCache(&cached{accepted.content, l.store.ClusterID(), l.restart != nil})
 }
 
 // readCache returns nil if there is no file, or if it belongs to another cluster.
@@ -224,33 +232,4 @@ func (s *settings) writeCache(entry *cached) {
 	if err := s.cache.write(entry); err != nil {
 		s.warn("configuration could not be cached", "error", err, "dir", s.cacheDir)
 	}
-}
-
-// remember records in the cache the release with which the next process must not start, or that there is none.
-func (s *settings) remember(rejected *rejectedRelease) {
-	if entry := s.readCache(); entry != nil && !reflect.DeepEqual(entry.rejected, rejected) {
-		entry.rejected = rejected
-		s.writeCache(entry)
-	}
-}
-
-// rememberStop records that another reader has stopped a version, so that a restart does not skip the queue for it.
-func (s *settings) rememberStop(version string) {
-	// The reader that has rejected it may share the cache.
-	if !s.readCache().rejects(version) {
-		s.remember(&rejectedRelease{Version: version})
-	}
-}
-
-// remembered returns the rejection of a version by the callback of an earlier process, or nil.
-func (s *settings) remembered(version string) *rejectedRelease {
-	entry := s.readCache()
-	if s.onChange == nil || !entry.rejects(version) || entry.rejected.Reason == nil {
-		return nil
-	}
-	return entry.rejected
-}
-
-func (c *cached) rejects(version string) bool {
-	return c != nil && c.rejected != nil && c.rejected.Version == version
 }

@@ -41,7 +41,7 @@ type options struct {
 	debounce       time.Duration
 	id             string
 	labels         []map[string]string
-	turns          *Turns
+	restart        *RollingRestart
 	isPassive      bool
 }
 
@@ -117,15 +117,15 @@ func WithLabels(labels map[string]string) Option {
 	return func(o *options) { o.labels = append(o.labels, labels) }
 }
 
-// WithTurns applies a release only in this reader's turn, and not at all if another reader has rejected it. It needs
-// [WithOnChange]: the turn ends when the callback returns.
+// WithRollingRestart applies a release to the readers of the namespace in batches. It needs [WithOnChange]: the next
+// reader begins when the callback returns.
 //
-// A start is a turn too. If none is free, the reader begins with its cache, or else with the release of another reader.
-func WithTurns(turns Turns) Option {
-	return func(o *options) { o.turns = &turns }
+// A reader that starts while the batch is full begins with the stable release or its cache.
+func WithRollingRestart(restart RollingRestart) Option {
+	return func(o *options) { o.restart = &restart }
 }
 
-// WithPassive neither reports nor takes part in rollouts and turns, as suits a program that only displays the values.
+// WithPassive neither reports nor takes part in rollouts and batches, as suits a program that only displays the values.
 func WithPassive() Option {
 	return func(o *options) { o.isPassive = true }
 }
@@ -164,7 +164,7 @@ func newSettings(connection *store.Store, namespace string, list []Option) (*set
 		s.cache = &diskCache{s.cacheDir, s.namespaces, connection.Namespace(), s.profiles, connection.Endpoints()}
 	}
 	if s.isPassive {
-		s.turns = nil
+		s.restart = nil
 		return s, nil
 	}
 
@@ -188,20 +188,20 @@ func (s *settings) check() error {
 		return store.Invalid("%v", err)
 	}
 
-	switch turns := s.turns; {
+	switch restart := s.restart; {
 	case s.initialTimeout < 0:
 		return store.Invalid("initial timeout must not be negative initial_timeout=%s", s.initialTimeout)
 	case s.debounce < 0:
 		return store.Invalid("debounce period must not be negative debounce=%s", s.debounce)
-	case turns == nil:
-	case turns.Percent < 1 || turns.Percent > allPercent:
-		return store.Invalid("share of a turn must be from 1 to 100 percent=%d", turns.Percent)
-	case turns.Limit < time.Millisecond || turns.Limit > turnLimitMax:
-		return store.Invalid("limit of a turn must be from 1 ms to 1 h limit=%s", turns.Limit)
-	case turns.Typical < 0 || turns.Typical > turns.Limit:
-		return store.Invalid("typical turn must be from 0 to its limit typical=%s limit=%s", turns.Typical, turns.Limit)
+	case restart == nil:
+	case restart.Percent < 1 || restart.Percent > allPercent:
+		return store.Invalid("size of a batch must be from 1 to 100 percent=%d", restart.Percent)
+	case restart.Limit < time.Millisecond || restart.Limit > batchLimitMax:
+		return store.Invalid("limit of a batch must be from 1 ms to 1 h limit=%s", restart.Limit)
+	case restart.Typical < 0 || restart.Typical > restart.Limit:
+		return store.Invalid("typical batch must be from 0 to its limit typical=%s limit=%s", restart.Typical, restart.Limit)
 	case s.onChange == nil:
-		return store.Invalid("turns need a callback whose return ends them, add WithOnChange")
+		return store.Invalid("a rolling restart needs a change callback, add WithOnChange")
 	}
 	return nil
 }

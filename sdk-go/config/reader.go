@@ -21,8 +21,7 @@ const (
 	Live Source = "live"
 	// DiskCache is the directory of [WithCacheDir]. Its values may be outdated.
 	DiskCache Source = "disk_cache"
-	// Fallback is an older release that another reader runs. At its start, this reader has rejected the newest one or
-	// had no turn for it, and had no usable cache.
+	// Fallback is the stable release, because a newer one has failed or waits for this reader's batch.
 	Fallback Source = "fallback"
 )
 
@@ -77,7 +76,7 @@ type Reader[T any] struct {
 // Watch reads a namespace as a value of the type T, and follows it until the reader or the client is closed. No outage
 // ends it, and ctx limits only this call. A namespace that ends with a slash is a prefix of plain keys.
 //
-// Watch fails if neither the store, the cache nor another reader has a good configuration:
+// Watch fails if neither the store, the cache nor the stable release has a good configuration:
 //   - with [folkmoot.ErrInvalidConfig] if the items cannot be parsed or decrypted, or do not fit T;
 //   - with [folkmoot.ErrRejected] if the validator or the change callback rejects them;
 //   - with [folkmoot.ErrUnavailable] if the store does not respond in time.
@@ -217,7 +216,8 @@ func (s *state[T]) stepTo(now state[T]) *Event[T] {
 }
 
 // Retry takes back the change callback's rejection of the newest release, which the callback then receives again. Call
-// it when the cause lay outside the release, and has passed.
+// it when the cause lay outside the release, and has passed. The release stays failed for the other readers until
+// "folkmoot config retry".
 func (r *Reader[T]) Retry() {
 	if r.isZero() {
 		return

@@ -71,7 +71,7 @@ func TestCF23_ARejectingCallbackReturnsToTheLastGoodValueAlsoAfterARestart(t *te
 
 	reader = w.watch("a", options...)
 	equal(t, <-calls, "<nil> &{1 }")
-	failsWith(t, awaitEvent(t, reader, Rejected).Err, folkmoot.ErrRejected, "no such pool")
+	contains(t, *w.awaitReport("a", phaseStopped, 1).Rejection, "no such pool")
 	w.run("config set shop size 2 --wait")
 	equal(t, <-calls, "&{1 } &{2 }")
 }
@@ -80,13 +80,13 @@ func TestCF6_CF23_AnInterruptedCallbackNeitherAcceptsNorRejects(t *testing.T) {
 	w := newWorld(t)
 	cache := diskCache{dir: t.TempDir(), namespaces: []string{"shop"}}
 	w.run("config set shop size 1")
-	reader := w.watch("a", WithCacheDir(cache.dir), manualTrials(nil))
+	reader := w.watch("a", WithCacheDir(cache.dir), manualChecks(nil))
 	w.run("config set shop size 2")
-	equal(t, w.awaitReport("a", phaseTrial, 1).Revision, 0)
+	equal(t, w.awaitReport("a", phaseChecking, 1).Revision, 0)
 
 	reader.Close()
 	equal(t, cache.read().layers, layers{"shop": {"size": "1"}})
-	equal(t, cache.read().rejected, nil)
+	equal(t, w.run("get config/shop/head.state --print-value-only"), "{}")
 }
 
 func TestCF4_CF9_ANewReaderFallsBackAcrossNamespacesOrFails(t *testing.T) {
@@ -102,7 +102,11 @@ func TestCF4_CF9_ANewReaderFallsBackAcrossNamespacesOrFails(t *testing.T) {
 	late.Close()
 
 	w.eventually("the end of the reports", func() bool { return w.run("get config/shop/readers/ --prefix") == "" })
-	_, err := w.tryWatch("c", options...)
+	w.expectStart(w.watch("c", options...), Fallback, 1)
+
+	// A plain put has no fallback.
+	w.run("put config/base/items/other 1")
+	_, err := w.tryWatch("d", options...)
 	failsWith(t, err, folkmoot.ErrRejected, "pool refuses")
 }
 
@@ -234,7 +238,7 @@ func TestCF6_CF18_RightsDecideOnReportsAndADenialIsNoOutage(t *testing.T) {
 
 	cache := WithCacheDir(t.TempDir())
 	become("viewer")
-	viewer := w.watch("a", cache, WithOnChange(refuseBadSize), WithTurns(Turns{Percent: 50, Limit: time.Millisecond}))
+	viewer := w.watch("a", cache, WithOnChange(refuseBadSize), WithRollingRestart(RollingRestart{Percent: 50, Limit: time.Millisecond}))
 	become("reporter")
 	w.watch("b")
 	w.run("config set shop size 2 --wait")
@@ -245,12 +249,11 @@ func TestCF6_CF18_RightsDecideOnReportsAndADenialIsNoOutage(t *testing.T) {
 	_, err := w.tryWatch("c", cache)
 	failsWith(t, err, folkmoot.ErrPermissionDenied, "config/shop/items/")
 
-	// The report of a deleted user supplies no fallback.
+	// The states outlast the user that has recorded them.
 	w.refused("config set shop size many --wait")
 	w.run("user delete reporter")
 	become("root")
-	_, err = w.tryWatch("d")
-	failsWith(t, err, folkmoot.ErrInvalidConfig, "expected an integer")
+	w.expectStart(w.watch("d"), Fallback, 2)
 }
 
 func TestC14_CF5_CF6_ReadersOutlastAnOutageAndStartDuringIt(t *testing.T) {
@@ -345,9 +348,9 @@ func TestC8_BadOptionsAreNamed(t *testing.T) {
 		"reserved":        WithLabels(map[string]string{"id": "x"}),
 		"too long":        WithLabels(map[string]string{"x": strings.Repeat("x", identityBytesMax)}),
 		"debounce":        WithDebounce(-1),
-		"percent=0":       WithTurns(Turns{}),
-		"limit=0s":        WithTurns(Turns{Percent: 1}),
-		"need a callback": oneAtATime,
+		"percent=0":       WithRollingRestart(RollingRestart{}),
+		"limit=0s":        WithRollingRestart(RollingRestart{Percent: 1}),
+		"change callback": oneAtATime,
 	} {
 		_, err := w.tryWatch("a", option)
 		failsWith(t, err, folkmoot.ErrInvalidArgument, part)

@@ -25,30 +25,25 @@ type progress struct {
 	version   string
 	// releases are those of the last accepted configuration.
 	releases []int64
-	proven   []int64
+	statuses statuses
 
-	// hasResponded is set once the reader has accepted or rejected the newest configuration.
-	hasResponded bool
-	rejection    *failure
-	phase        phase
-	trial        trialKind
-	// turn numbers the requests for a turn.
-	turn uint64
+	// outcome is empty while the reader has no evidence about the newest configuration.
+	outcome outcome
+	// rejection says why the reader does not run the newest configuration.
+	rejection string
+	isLeaving bool
+	phase     phase
+	check     checkKind
+	// ticket numbers the requests for a slot.
+	ticket uint64
 }
 
-// turnNews is the reporter's response to the requests for a turn.
-type turnNews struct {
-	// granted is the number of the last request that has got its turn.
-	granted uint64
-	// stopped is the last version that another reader has stopped.
-	stopped string
-}
-
-// reporter writes a reader's progress on a lease (CF-17), and requests its turns with these reports (CF-22).
+// reporter writes a reader's progress on a lease (CF-17), and requests its slots with these reports (CF-22).
 type reporter struct {
 	*settings
 	progress latest[progress]
-	news     latest[turnNews]
+	// granted is the number of the last request that has got a slot.
+	granted latest[uint64]
 	// attempted is closed after the first attempt to report, and ended after the last one.
 	attempted chan struct{}
 	ended     chan struct{}
@@ -58,10 +53,12 @@ type reporter struct {
 	denied   map[string]bool
 	backoff  store.Backoff
 	retryLog store.RetryLog
+	// recheckAfter is the time until the next attempt to mark a release as stable, or 0.
+	recheckAfter time.Duration
 
-	turn     uint64
-	standing standing
-	wait     turnWait
+	ticket  uint64
+	hasSlot bool
+	wait    batchWait
 }
 
 func newReporter(s *settings) *reporter {
@@ -70,7 +67,7 @@ func newReporter(s *settings) *reporter {
 		attempted: make(chan struct{}),
 		ended:     make(chan struct{}),
 		denied:    map[string]bool{},
-		wait:      turnWait{settings: s},
+		wait:      batchWait{settings: s},
 	}
 }
 
@@ -81,13 +78,16 @@ func (r *reporter) run(ctx context.Context) {
 
 	for ctx.Err() == nil {
 		now, validity := r.progress.get()
-		// A standing is valid only for one request for a turn, and only while the reader waits.
-		if now.turn != r.turn || now.phase != phaseWaiting {
-			r.turn = now.turn
-			r.standing = standing{}
+		// A grant is valid only for one request for a slot, and only while the reader waits.
+		if now.ticket != r.ticket || now.phase != phaseWaiting {
+			r.ticket = now.ticket
+			r.hasSlot = false
 		}
 
-		position, err := r.write(ctx, now)
+		position, err := r.publish(ctx, now)
+		if err == nil {
+			r.recheckAfter = r.recordSuccess(ctx, now, true)
+		}
 		if now.revisions != nil {
 			signalAttempt()
 		}
@@ -98,7 +98,7 @@ func (r *reporter) run(ctx context.Context) {
 }
 
 // untilDue handles the outcome of a report, and waits until the next one is due: after a failure, at the end of the
-// progress's validity or of the lease, or when the reader's standing changes.
+// progress's validity or of the lease, or when the reader gets a slot.
 func (r *reporter) untilDue(ctx, validity context.Context, now progress, position int64, failed error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -116,32 +116,42 @@ func (r *reporter) untilDue(ctx, validity context.Context, now progress, positio
 		defer context.AfterFunc(r.session.Context(), cancel)()
 	}
 
-	// The turn begins only now that the other readers can see it.
-	news, _ := r.news.get()
-	if r.standing.state == turnGranted {
-		news.granted = r.turn
-		r.news.set(news)
-	}
-	if r.turns == nil || now.phase != phaseWaiting || r.standing.state == turnGranted {
-		r.wait.end()
-		<-ctx.Done()
+	if r.restart != nil && now.phase == phaseWaiting && !r.hasSlot {
+		r.hasSlot = r.wait.next(ctx, position)
 		return
 	}
 
-	next := r.wait.next(ctx, now.version, position, r.standing)
-	if next.state == turnStopped && next != r.standing {
-		news.stopped = now.version
-		r.news.set(news)
-		r.warn("release stopped, because another reader rejected it; publish another release, "+
-			"or roll back twice to try it again", "reader", next.stoppedBy, "reason", next.reason)
+	r.wait.end()
+	for r.recheckAfter > 0 && store.Sleep(ctx, r.recheckAfter) == nil {
+		r.recheckAfter = r.recordSuccess(ctx, now, false)
 	}
-	r.standing = next
+	<-ctx.Done()
 }
 
-// requeue gives up a turn that has not begun, because the reader's place in the queue may be lost.
+// publish records a failure, writes the reports, and passes on a granted slot.
+//
+// A failure is stored before the report that frees its slot, and the next reader looks for one after it has taken that
+// slot. So nobody begins between a failure and the news of it.
+func (r *reporter) publish(ctx context.Context, now progress) (int64, error) {
+	if err := r.recordRejection(ctx, now); err != nil {
+		return 0, err
+	}
+	position, err := r.write(ctx, now)
+	if err != nil || !r.hasSlot {
+		return position, err
+	}
+
+	hasFailed, err := r.hasUnseenFailure(ctx, now.statuses)
+	if err == nil && !hasFailed {
+		r.granted.set(r.ticket)
+	}
+	return position, err
+}
+
+// requeue gives up a slot that has not begun, because the reader's place in the queue may be lost.
 func (r *reporter) requeue() {
-	if news, _ := r.news.get(); r.standing.state == turnGranted && news.granted != r.turn {
-		r.standing = standing{}
+	if granted, _ := r.granted.get(); granted != r.ticket {
+		r.hasSlot = false
 	}
 }
 
@@ -151,12 +161,18 @@ func (r *reporter) withdraw(ctx context.Context) {
 	defer cancel()
 	r.wait.end()
 
-	// A turn would outlast its report, and the rejection that ends a program must reach the others.
+	// A batch would outlast its report, and the rejection that ends a program must reach the others.
 	last, _ := r.progress.get()
-	if (r.turns != nil || last.rejection != nil) && r.session != nil && r.session.Check() == nil {
-		r.standing = standing{}
-		last.phase = phaseSettled
-		_, _ = r.write(ctx, last) // If it fails, the turn ends at its limit.
+	if r.session != nil && r.session.Check() == nil {
+		r.hasSlot = false
+		last.isLeaving = r.restart != nil
+		if last.phase != phaseStopped {
+			last.phase = phaseSettled
+		}
+		if r.restart != nil || last.rejection != "" {
+			_, _ = r.publish(ctx, last) // If it fails, the slot is free after its limit.
+		}
+		r.recordSuccess(ctx, last, false)
 	}
 	r.closeSession(ctx)
 }
@@ -168,7 +184,7 @@ func (r *reporter) closeSession(ctx context.Context) {
 	}
 }
 
-// write puts the reports. It returns the revision of the one that counts for turns, or 0 if the reader has none.
+// write puts the reports. It returns the revision of the one that counts for the queue, or 0 if the reader has none.
 func (r *reporter) write(ctx context.Context, now progress) (position int64, err error) {
 	own := ownIndex(r.namespaces)
 	if own < 0 || r.identity == nil || now.revisions == nil {
@@ -215,9 +231,13 @@ func (r *reporter) write(ctx context.Context, now progress) (position int64, err
 	return position, nil
 }
 
-func (r *reporter) put(ctx context.Context, namespace string, entry report) (int64, error) {
+func (r *reporter) reportKey(namespace string) string {
 	// A key that ends with a slash and its lease would count as a lock.
-	key := keyOf(namespace, fmt.Sprintf("%s%x.json", readersFolder, uint64(r.session.Lease())))
+	return keyOf(namespace, fmt.Sprintf("%s%x.json", readersFolder, uint64(r.session.Lease())))
+}
+
+func (r *reporter) put(ctx context.Context, namespace string, entry report) (int64, error) {
+	key := r.reportKey(namespace)
 	onLease := clientv3.WithLease(r.session.Lease())
 
 	response, err := r.store.Put(ctx, key, string(encode(entry)), onLease)
@@ -234,35 +254,26 @@ func (r *reporter) put(ctx context.Context, namespace string, entry report) (int
 
 // describe returns the report for the namespace with this index.
 func (r *reporter) describe(now progress, index int) report {
-	switch r.standing.state {
-	case turnGranted:
-		now.phase = phaseTrial
-	case turnStopped:
-		reason := "stopped, because reader " + r.standing.stoppedBy + " rejected the release: " + r.standing.reason
-		now.phase = phaseStopped
-		now.hasResponded = true
-		now.rejection = &failure{reason: reason}
+	if r.hasSlot {
+		now.phase = phaseChecking
 	}
 
 	process := fmt.Sprintf("%s:%d", hostName(), os.Getpid())
-	entry := report{identity: *r.identity, Process: process, Phase: now.phase, Trial: now.trial}
+	entry := report{identity: *r.identity, Process: process, Phase: now.phase, Check: now.check}
 	if now.releases != nil {
 		entry.Release = now.releases[index]
 	}
-	if now.hasResponded {
+	if now.outcome != "" || now.rejection != "" {
 		entry.Revision = now.revisions[index]
 	}
-	if now.rejection != nil {
-		entry.Rejection = new(shorten(now.rejection.reason, rejectionCharsMax))
-		entry.StopsRelease = now.rejection.blamesRelease
+	if now.rejection != "" {
+		entry.Rejection = new(shorten(now.rejection, rejectionCharsMax))
 	}
-	if r.turns != nil {
-		entry.Turns = &turnTerms{uint8(r.turns.Percent), uint64(r.turns.Limit.Milliseconds())}
+	if r.restart != nil {
+		entry.Restart = &batchTerms{uint8(r.restart.Percent), uint64(r.restart.Limit.Milliseconds())}
 	}
 	if index == ownIndex(r.namespaces) {
 		entry.Version = now.version
-		// The other SDKs accept an empty list, but no null.
-		entry.Proven = &proven{digest(encode(r.namespaces)), append([]int64{}, now.proven...)}
 	}
 	return entry
 }

@@ -1,29 +1,28 @@
 package config
 
 import (
-	"cmp"
 	"context"
 	"errors"
+	"maps"
+	"slices"
 	"strings"
 	"time"
 
 	"github.com/folkmoot/folkmoot/sdk-go/internal/store"
 )
 
-// fallbackTimeMax is the time for finding and reading the release of another reader.
-const fallbackTimeMax = 10 * time.Second
+// stableReadMax is the time for reading the stable release, also through a short outage.
+const stableReadMax = 10 * time.Second
 
 // beginning is the state with which a reader starts.
 type beginning[T any] struct {
 	first *candidate[T]
 	// newest is nil if the store has not responded.
 	newest *received
-	// isProven is set if the first configuration is the newest one, and has passed a trial before.
-	isProven bool
-	// rejected is an earlier process's own rejection of the newest release.
-	rejected *rejectedRelease
-	// spare is the release that other readers ran at the start. They may all have ended when the first trial fails.
-	spare *candidate[T]
+	// isRoutine is set if the first configuration is known to work, and so takes no slot in a batch.
+	isRoutine bool
+	// earlier has the values to try if it fails. They are read in advance, because the store may be away by then.
+	earlier []earlier
 }
 
 // start connects to the store, and finds the first configuration (CF-4, CF-6, CF-22).
@@ -36,9 +35,8 @@ func (l *loader[T]) start(ctx context.Context, feed *feed, reporter *reporter) (
 	newest, err := l.firstRead(ctx, feed)
 	if err == nil {
 		chosen, err = l.chooseFirst(ctx, newest, reporter)
-	}
-	if err != nil && ctx.Err() == nil {
-		chosen.first = l.substitute(ctx, err, newest)
+	} else if ctx.Err() == nil {
+		chosen = beginning[T]{first: l.withoutStore(ctx, err), isRoutine: true}
 	}
 	chosen.newest = newest
 
@@ -86,127 +84,105 @@ func (l *loader[T]) firstRead(ctx context.Context, feed *feed) (*received, error
 	}
 }
 
-// chooseFirst returns the newest configuration, or the last good one if the newest was rejected or needs a later turn.
-func (l *loader[T]) chooseFirst(ctx context.Context, newest *received, reporter *reporter) (beginning[T], error) {
+// withoutStore returns the cached configuration, unless the store has refused the client.
+func (l *loader[T]) withoutStore(ctx context.Context, cause error) *candidate[T] {
 	entry := l.readCache()
-	hasOlderCache := entry != nil && !entry.layers.equal(newest.layers)
-	rejected := l.remembered(newest.version)
-	wasStopped := l.turns != nil && hasOlderCache && entry.rejects(newest.version)
-	if rejected != nil || wasStopped {
-		if lastGood := l.loadCached(ctx); lastGood != nil {
-			l.warn("newest release was rejected before, starting with the cached configuration; " +
-				"delete the cache to try it again")
-			return beginning[T]{first: lastGood, rejected: rejected}, nil
-		}
-	}
-
-	live, err := l.load(ctx, newest.content, Live, nil)
-	hasPassedHere := entry != nil && !hasOlderCache && entry.hasPassedTrial
-	if err != nil || hasPassedHere || l.turns == nil {
-		return beginning[T]{first: live, isProven: hasPassedHere}, err
-	}
-
-	turn := reporter.claimTurn(ctx, newest)
-	if turn.state != turnGranted {
-		if lastGood := l.startWithoutTurn(ctx, newest, turn); lastGood != nil {
-			return beginning[T]{first: lastGood}, nil
-		}
-	}
-
-	// A cache shows that this instance has run other values, so the release is new to it.
-	chosen := beginning[T]{first: live, isProven: turn.isProven && !hasOlderCache}
-	if !hasOlderCache && !turn.isProven && turn.state == turnGranted {
-		ctx, cancel := context.WithTimeout(ctx, l.initialTimeout)
-		defer cancel()
-		// A failed search is repeated, and logged, if the fallback is needed.
-		chosen.spare, _ = l.findRunning(ctx, newest.layers, searchStable)
-	}
-	return chosen, nil
-}
-
-// startWithoutTurn returns the configuration with which a new process waits for its turn, or nil.
-func (l *loader[T]) startWithoutTurn(ctx context.Context, newest *received, turn claim) *candidate[T] {
-	reason := "the newest release waits for this reader's turn"
-	if turn.state == turnStopped {
-		l.rememberStop(newest.version)
-		reason = "another reader has rejected the newest release"
-	}
-
-	// A reader without trials may have cached the newest release.
-	if lastGood := l.loadCached(ctx); lastGood != nil && !lastGood.layers.equal(newest.layers) {
-		l.warn("starting with the cached configuration, because " + reason)
-		return lastGood
-	}
-	// One report must not give older values to all new instances of a service that runs the newest ones.
-	if turn.isProven {
+	if code := store.CodeOf(cause); entry == nil || code != store.Unavailable && code != store.InvalidConfig {
 		return nil
 	}
-	running := l.loadRunning(ctx, newest.layers, searchStable)
-	if running != nil {
-		l.warn("starting with an older release that another reader runs, because "+reason, "releases", running.releases)
-	}
-	return running
-}
-
-// substitute returns another first configuration if the store is unavailable or has no good one, or nil.
-func (l *loader[T]) substitute(ctx context.Context, cause error, newest *received) *candidate[T] {
-	if code := store.CodeOf(cause); code != store.Unavailable && code != store.InvalidConfig && code != store.Rejected {
-		return nil
-	}
-	if lastGood := l.loadCached(ctx); lastGood != nil {
+	first, _ := l.nextEarlier(ctx, []earlier{{entry.content, DiskCache}})
+	if first != nil {
 		l.warn("using the cached configuration", "error", cause)
-		return lastGood
 	}
-	if newest == nil {
-		return nil
-	}
-	return l.loadFallback(ctx, newest.layers, nil)
+	return first
 }
 
-// loadFallback returns the newest other release that a reader runs, or else the spare one, or nil. A rollout comes
-// after these, because it may have been aborted.
-func (l *loader[T]) loadFallback(ctx context.Context, rejected layers, spare *candidate[T]) *candidate[T] {
-	if l.identity == nil {
-		return nil
+// chooseFirst returns the first valid configuration in the order of the rules, or else the error of the newest one.
+func (l *loader[T]) chooseFirst(ctx context.Context, newest *received, reporter *reporter) (beginning[T], error) {
+	live, invalid := l.load(ctx, newest.content, Live, nil)
+	entry := l.readCache()
+	facts := startFacts{State: newest.statuses.state(newest.version)}
+	facts.HasOtherCache = entry != nil && !entry.layers.equal(newest.layers)
+	hasPassedHere := entry != nil && !facts.HasOtherCache && entry.hasPassedCheck
+	facts.HasPassed = hasPassedHere || l.identity != nil && newest.statuses.latest().hasPassed(l.identity.ID)
+
+	// A reader without a callback cannot fail later.
+	var stable *content
+	if facts.State == stateFailed || invalid != nil || l.apply != nil {
+		stable = l.stable(ctx, newest)
 	}
-	if spare != nil && spare.layers.equal(rejected) {
-		spare = nil
+	// Equal values get only one try.
+	if stable != nil && entry != nil && entry.layers.equal(stable.layers) {
+		stable = nil
 	}
 
-	fallback := cmp.Or(l.loadRunning(ctx, rejected, searchStable), spare)
-	if fallback == nil {
-		fallback = l.loadRunning(ctx, rejected, searchLastResort)
+	claimsSlot := l.restart != nil && invalid == nil && facts.State != stateFailed && facts.needsSlot()
+	order := facts.order(claimsSlot && !reporter.claimSlot(ctx, newest))
+	var choices []earlier
+	for _, next := range order {
+		switch {
+		case next == chooseStable && stable != nil:
+			choices = append(choices, earlier{*stable, Fallback})
+		case next == chooseCache && facts.HasOtherCache:
+			choices = append(choices, earlier{entry.content, DiskCache})
+		}
 	}
-	if fallback != nil {
-		l.warn("newest release rejected, starting with an older release; correct it or roll it back",
-			"releases", fallback.releases)
+
+	if order[0] != chooseNewest || invalid != nil {
+		var first *candidate[T]
+		if first, choices = l.nextEarlier(ctx, choices); first != nil {
+			l.warn("using "+first.source.describe(), "releases", first.releases, "newest", facts.State)
+			return beginning[T]{first: first, isRoutine: true, earlier: choices}, nil
+		}
 	}
-	return fallback
+	return beginning[T]{first: live, isRoutine: !facts.needsSlot(), earlier: choices}, invalid
 }
 
-// loadRunning is like findRunning, but outlasts a short outage, and logs a failure.
-func (l *loader[T]) loadRunning(ctx context.Context, newest layers, scope searchScope) *candidate[T] {
-	ctx, cancel := context.WithTimeout(ctx, fallbackTimeMax)
+// stable is like readStable, but outlasts a short outage, and logs a failure.
+func (s *settings) stable(ctx context.Context, newest *received) *content {
+	ctx, cancel := context.WithTimeout(ctx, stableReadMax)
 	defer cancel()
 
 	var backoff store.Backoff
 	for {
-		running, err := l.findRunning(ctx, newest, scope)
+		stable, err := s.readStable(ctx, newest)
 		if err == nil {
-			return running
+			return stable
 		}
 		if !store.IsOutage(err) || backoff.Wait(ctx) != nil {
-			l.warn("cannot start with the release of another reader", "error", err)
+			s.warn("cannot read the stable release", "error", err)
 			return nil
 		}
 	}
 }
 
-func (l *loader[T]) findRunning(ctx context.Context, newest layers, scope searchScope) (*candidate[T], error) {
-	search := fallbackSearch{settings: l.settings, scope: scope, rejected: newest}
-	older, err := search.find(ctx)
-	if older == nil {
-		return nil, err
+// readStable reads the stable release of each namespace that has one. It returns nil if that leaves the newest items,
+// or none.
+func (s *settings) readStable(ctx context.Context, newest *received) (*content, error) {
+	stable := &content{layers: maps.Clone(newest.layers), releases: slices.Clone(newest.releases)}
+	for _, layer := range newest.statuses {
+		if layer.fallback <= 0 {
+			continue
+		}
+		past, err := readHistory(ctx, s.store, layer.namespace)
+		if err != nil {
+			return nil, err
+		}
+		items, err := past.readItems(ctx, s.store, layer.fallback)
+		if err != nil {
+			return nil, err
+		}
+		if items == nil {
+			return nil, store.Errorf(store.FailedPrecondition, "its values were purged or deleted release=%d", layer.fallback)
+		}
+
+		stable.layers[layer.namespace] = items
+		stable.releases[slices.Index(s.namespaces, layer.namespace)] = layer.fallback
+		stable.revision = max(stable.revision, past.records[layer.fallback].revision)
 	}
-	return l.load(ctx, *older, Fallback, nil)
+
+	if stable.layers.equal(newest.layers) || stable.layers.isEmpty() {
+		return nil, nil
+	}
+	return stable, nil
 }

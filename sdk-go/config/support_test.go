@@ -106,7 +106,7 @@ func (w *world) refused(words string) string {
 	return string(output)
 }
 
-// startRustReader runs the command line as a reader in turns, with the id rust.
+// startRustReader runs the command line as a reader in a rolling restart, with the id rust.
 func (w *world) startRustReader(flags ...string) {
 	rust := w.command("config exec shop --id rust --prefix SHOP_ --min-uptime 50ms", append(flags, "--", "sleep", "600")...)
 	rust.Cancel = func() error { return rust.Process.Signal(os.Interrupt) }
@@ -174,8 +174,8 @@ func awaitEvent[T any](t testing.TB, reader *Reader[T], kind EventKind) Event[T]
 	return Event[T]{}
 }
 
-// manualTrials is a change callback whose calls for sizes above 1 return the next value of the channel.
-func manualTrials(outcomes <-chan error) Option {
+// manualChecks is a change callback whose calls for sizes above 1 return the next value of the channel.
+func manualChecks(outcomes <-chan error) Option {
 	return WithOnChange(func(ctx context.Context, _, next *shop) error {
 		if next.Size <= 1 {
 			return nil

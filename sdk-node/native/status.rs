@@ -23,6 +23,10 @@ pub struct Release {
     pub message: String,
     pub paths: Vec<String>,
     pub revision: BigInt,
+    #[napi(ts_type = "'pending' | 'stable' | 'failed'")]
+    pub state: String,
+    pub rejected_by: String,
+    pub reason: String,
 }
 
 impl From<bridge::Release> for Release {
@@ -37,6 +41,9 @@ impl From<bridge::Release> for Release {
             message: one.message,
             paths: one.paths,
             revision: one.revision.into(),
+            state: format!("{:?}", one.state).to_lowercase(),
+            rejected_by: one.rejected_by,
+            reason: one.reason,
         }
     }
 }

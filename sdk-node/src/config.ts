@@ -46,7 +46,7 @@ export interface ConfigOptions<T> extends CallOptions {
   onChange?: ((old: T | undefined, value: T) => unknown) | undefined
 }
 
-/** Source of a configuration: the store, the disk cache, or an older release that another reader runs. */
+/** Source of a configuration: the store, the disk cache, or the stable release. */
 export type ConfigSource = 'live' | 'disk-cache' | 'fallback'
 
 /** An event of a configuration. */

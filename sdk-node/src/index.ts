@@ -117,5 +117,6 @@ export type {
   ReaderStatus,
   Release,
   ReleaseKind,
+  ReleaseState,
 } from './status.js'
 export { Stream, type StreamOptions } from './stream.js'

@@ -5,6 +5,9 @@ import type { Contender } from './mutex.js'
 /** The cause of a release. Plain puts and deletions of items are `outside`. */
 export type ReleaseKind = 'publish' | 'rollback' | 'rollout' | 'promote' | 'abort' | 'schema' | 'outside'
 
+/** What the readers have found out about a release. */
+export type ReleaseState = 'pending' | 'stable' | 'failed'
+
 /** A reader's response to the newest configuration. */
 export type ReaderState = 'current' | 'lagging' | 'rejected' | 'gone'
 
@@ -27,6 +30,11 @@ export interface Release {
   paths: string[]
   /** Revision of the store that contains the release. */
   revision: bigint
+  state: ReleaseState
+  /** Id of the reader that has rejected it; else empty. */
+  rejectedBy: string
+  /** That reader's reason. */
+  reason: string
 }
 
 /** An item that differs between two releases. If only hidden parts differ, both texts are equal. */

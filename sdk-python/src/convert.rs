@@ -178,9 +178,11 @@ macro_rules! dataclasses {
 }
 
 dataclasses! {
-    ReleaseKind, ReaderState, RunState;
+    ReleaseKind, ReleaseState, ReaderState, RunState;
     Contender { key, owner, lease, revision }
-    Release { number, kind, target, time_ms, author, stated_author, message, paths, revision }
+    Release {
+        number, kind, target, time_ms, author, stated_author, message, paths, revision, state, rejected_by, reason
+    }
     ItemChange { path, before, after }
     ReaderStatus { id, user, process, labels, release, state, reason }
     KeyVersion { revision, value, lease, time_ms, user, address }

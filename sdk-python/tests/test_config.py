@@ -229,9 +229,10 @@ async def test_cf_23_only_a_configuration_that_the_callback_accepts_is_reported_
         await expect(("two", "CANARY"), ("CANARY", "two"))
         assert reader.current == {"mode": "two"}
 
+        # The release has failed, so a new reader doesn't try it.
         async with config.typed(dict, on_change=on_change) as newcomer:
             assert newcomer.source == "fallback"
-        await expect((None, "CANARY"), (None, "two"))
+        await expect((None, "two"))
 
     async with config.typed(dict, on_change=on_change, cache_dir=tmp_path) as restarted:
         assert (restarted.current, restarted.source) == ({"mode": "two"}, "disk_cache")

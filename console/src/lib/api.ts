@@ -178,6 +178,9 @@ export type Release = {
   time_ms: number | null
   author: string
   stated_author: string
+  state: 'pending' | 'stable' | 'failed'
+  rejected_by: string
+  reason: string
   message: string
   paths: string[]
 }

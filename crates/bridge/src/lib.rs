@@ -90,7 +90,7 @@ pub use ffi_guard::{detached, runtime};
 pub use folkmoot_client::kv::{GetOptions, PutOptions};
 pub use folkmoot_client::metrics::{Metric, MetricKind, MetricSample, snapshot as metrics_snapshot};
 pub use folkmoot_client::recipes::config::{
-    ConfigOptions, ItemChange, PublishOptions, ReaderState, ReaderStatus, Release, ReleaseKind,
+    ConfigOptions, ItemChange, PublishOptions, ReaderState, ReaderStatus, Release, ReleaseKind, ReleaseState,
     Source as ConfigSource,
 };
 pub use folkmoot_client::recipes::mutex::MutexOptions;

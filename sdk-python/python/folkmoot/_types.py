@@ -28,7 +28,7 @@ Policy = Literal["round_robin", "weighted_random", "p2c", "ring_hash"]
 """Load balancing policy: weighted round-robin, weighted random, the less loaded of two, or by key."""
 
 ConfigSource = Literal["live", "disk_cache", "fallback"]
-"""Source of a configuration: the store, the disk cache, or an older release that another reader runs."""
+"""Source of a configuration: the store, the disk cache, or the stable release."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -419,6 +419,10 @@ ReleaseKind = Literal["publish", "rollback", "rollout", "promote", "abort", "sch
 """The cause of a release. Plain puts and deletions of items are ``outside``."""
 
 
+ReleaseState = Literal["pending", "stable", "failed"]
+"""What the readers have found out about a release."""
+
+
 ReaderState = Literal["current", "lagging", "rejected", "gone"]
 """A reader's response to the newest configuration."""
 
@@ -445,6 +449,11 @@ class Release:
     """Paths of the changed items."""
     revision: int
     """Revision of the store that contains the release."""
+    state: ReleaseState
+    rejected_by: str
+    """Id of the reader that has rejected it; else empty."""
+    reason: str
+    """That reader's reason."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -63,8 +63,8 @@ module Folkmoot
   ConfigEvent = record(%i[kind old new changed_paths revision source error])
   ConfigItems = record(%i[items revision])
   # One numbered change of a configuration. +kind+ is one of +:publish+, +:rollback+, +:rollout+, +:promote+, +:abort+,
-  # +:schema+, +:outside+.
-  Release = record(%i[number kind target time_ms author stated_author message paths revision])
+  # +:schema+, +:outside+. +state+ is +:pending+, +:stable+ or +:failed+.
+  Release = record(%i[number kind target time_ms author stated_author message paths revision state rejected_by reason])
   # An item that differs between two releases. If only hidden parts differ, both texts are equal.
   ItemChange = record(%i[path before after])
   # The report of a reader. +state+ is one of +:current+, +:lagging+, +:rejected+, +:gone+.
@@ -99,7 +99,7 @@ module Folkmoot
     ENUMS = {
       Event => { kind: Raw::EventKind }, Instance => { health: Raw::Health }, ConfigEvent => { source: Raw::Source },
       Alarm => { kind: Raw::AlarmKind }, Permission => { access: Raw::Access },
-      Release => { kind: Raw::ReleaseKind }, ReaderStatus => { state: Raw::ReaderState },
+      Release => { kind: Raw::ReleaseKind, state: Raw::ReleaseState }, ReaderStatus => { state: Raw::ReaderState },
       JobRun => { state: Raw::RunState }
     }.freeze
     # Maps each generated class to the public record of the same name.

@@ -102,11 +102,20 @@ pub async fn permit(
         }
     }
 
+    let mut grants: Vec<_> =
+        needs_write.into_iter().map(|(prefix, writes)| (Keys::prefix(prefix).bounds(), writes)).collect();
+    // Single keys, because all readers follow this range, and must not be able to add keys to it.
+    for (_, name) in rights.iter().filter(|(right, _)| *right == Right::ConfigReport) {
+        for state in ["head.state", "head.state.rollout"] {
+            let key = format!("{key_prefix}config/{name}/{state}");
+            grants.push(((key.into(), Default::default()), true));
+        }
+    }
+
     let store = client.messages();
     let before = store.role_get(AuthRoleGetRequest { role: role.to_owned() }).await?;
     let mut header = before.header;
-    for (prefix, writes) in needs_write {
-        let (key, range_end) = Keys::prefix(prefix).bounds();
+    for ((key, range_end), writes) in grants {
         // A grant replaces that of the same range, so a read must not take away the role's right to write.
         let may_write = |granted: &Permission| {
             granted.key == key && granted.range_end == range_end && granted.perm_type() != Type::Read

@@ -16,7 +16,7 @@ mod login;
 mod promises;
 mod registry;
 mod releases;
+mod rolling_restarts;
 mod session;
 mod tls;
-mod turns;
 mod watch;

@@ -65,6 +65,7 @@ on_each! {
         let mut reader = config.typed::<Value>().confirm_manually().open().await.unwrap();
         let ConfigEvent::Changed(first) = reader.next().await.unwrap() else { panic!("no first change") };
         reader.confirm(&first, Ok(())).await;
+        config.wait(first.revision).finish().await.unwrap();
         let revision = config.publish().set("pin", "hunter2").commit().await.unwrap();
         let ConfigEvent::Changed(second) = reader.next().await.unwrap() else { panic!("no second change") };
         reader.confirm(&second, Err("login with hunter2 failed".into())).await;

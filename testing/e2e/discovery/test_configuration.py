@@ -81,8 +81,8 @@ def test_cf_22_a_failed_health_check_reaches_one_instance_and_a_new_one_falls_ba
     def start_instance(name):
         ready = stage.folder / f"{name}.ready"
         script = f"trap 'rm -f {ready}; exit' TERM; echo mode=$MODE; test $MODE = good && touch {ready}; sleep 600"
-        trial = ["--min-uptime=0", "--start-timeout=4s", f"--check-command=ls {ready}"]
-        start(stage, name, "config", "exec", "shop", "--only=MODE", f"--id={name}", *trial, "--", "sh", "-c", script)
+        period = ["--min-uptime=0", "--start-timeout=4s", f"--check-command=ls {ready}"]
+        start(stage, name, "config", "exec", "shop", "--only=MODE", f"--id={name}", *period, "--", "sh", "-c", script)
 
     def until_readers(state, count):
         expected = [(state, 1)] * count
@@ -98,19 +98,19 @@ def test_cf_22_a_failed_health_check_reaches_one_instance_and_a_new_one_falls_ba
     start_instance("c")
     until_readers("rejected", 3)
     assert sorted("mode=bad" in stage.log(name) for name in "ab") == [False, True]
-    assert "older release" in stage.log("c")
+    assert "stable release" in stage.log("c")
     stage.cli("config", "rollback", "shop", "--wait")
 
 
-def start_in_turns(stage, name, *flags):
+def start_in_batches(stage, name, *flags):
     """Starts an instance that is healthy while the file `NAME.MODE` exists, and crashes once `NAME.crash` does."""
     path = stage.folder / name
     script = (
         f"trap 'rm -f {path}.ready; exit' TERM; echo mode=$MODE; until rm {path}.crash 2>/dev/null; "
         f"do test -e {path}.$MODE && touch {path}.ready; sleep 0.1; done; rm -f {path}.ready; exit 1"
     )
-    trial = ["--min-uptime=0", "--start-timeout=10m", f"--check-command=ls {path}.ready"]
-    return start(stage, name, "config", "exec", "shop", "--only=MODE", *trial, *flags, "--", "sh", "-c", script)
+    period = ["--min-uptime=0", "--start-timeout=10m", f"--check-command=ls {path}.ready"]
+    return start(stage, name, "config", "exec", "shop", "--only=MODE", *period, *flags, "--", "sh", "-c", script)
 
 
 def until_releases(stage, *expected):
@@ -120,20 +120,20 @@ def until_releases(stage, *expected):
     until(lambda: releases() == sorted(expected))
 
 
-def test_cf_22_an_instance_that_restarts_during_the_trial_of_another_waits_for_its_turn(stage):
+def test_cf_22_an_instance_that_restarts_during_the_check_of_another_waits_for_its_batch(stage):
     cache = f"--cache-dir={stage.folder}/cache"
     stage.cli("config", "set", "shop", "mode", "old")
     for name in "before", "after":
         stage.write(f"{name}.old", "")
-    before = start_in_turns(stage, "before", cache)
+    before = start_in_batches(stage, "before", cache)
     until_releases(stage, ("current", 1))
     before.terminate()
     until_releases(stage)
 
     stage.cli("config", "set", "shop", "mode", "new")
-    start_in_turns(stage, "first")
+    start_in_batches(stage, "first")
     until_releases(stage, ("lagging", 0))
-    start_in_turns(stage, "after", cache)
+    start_in_batches(stage, "after", cache)
     until_releases(stage, ("lagging", 0), ("lagging", 1))
     assert "mode=new" not in stage.log("after")
 
@@ -142,30 +142,34 @@ def test_cf_22_an_instance_that_restarts_during_the_trial_of_another_waits_for_i
     until_releases(stage, ("current", 2), ("current", 2))
 
 
-def test_cf_22_a_stop_holds_after_a_trial_with_the_same_id_until_the_release_is_published_again(stage):
+def test_cf_22_a_crash_after_the_check_fails_a_pending_release_until_a_retry(stage):
     stage.cli("config", "set", "shop", "mode", "old")
     for name in "waiting", "crashing", "successor":
         stage.write(f"{name}.old", "")
         stage.write(f"{name}.new", "")
-    start_in_turns(stage, "waiting", "--id=same")
+    start_in_batches(stage, "waiting", "--id=same")
     until_releases(stage, ("current", 1))
-    # Its unfinished trial holds the turn.
-    holder = start_in_turns(stage, "holder", "--id=same")
+    # Its unfinished health check period fills the batch.
+    holder = start_in_batches(stage, "holder", "--id=same")
     until_releases(stage, ("current", 1), ("lagging", 0))
 
     stage.cli("config", "set", "shop", "mode", "new")
-    until(lambda: "waits for this reader's turn" in stage.log("waiting"))
-    start_in_turns(stage, "crashing", "--id=same", "--turn-percent=100")
+    until(lambda: "waits for this reader's batch" in stage.log("waiting"))
+    start_in_batches(stage, "crashing", "--id=same", "--batch-percent=100")
     until_releases(stage, ("lagging", 1), ("lagging", 0), ("current", 2))
     stage.write("crashing.crash", "")
     until(lambda: "release stopped" in stage.log("waiting"))
 
     holder.terminate()
     until_releases(stage, ("rejected", 1))
-    start_in_turns(stage, "successor", "--id=same")
-    until_releases(stage, ("rejected", 1), ("current", 2))
+    start_in_batches(stage, "successor", "--id=same")
+    until_releases(stage, ("rejected", 1), ("rejected", 1))
     assert "stopped" in refusal(stage, "config", "set", "shop", "mode", "new", "--wait")
     assert "mode=new" not in stage.log("waiting")
+
+    assert "failed (same: command failed" in stage.cli("config", "history", "shop")
+    stage.cli("config", "retry", "shop", "--wait")
+    assert read(stage, "config", "history", "shop")[0]["state"] == "stable"
 
     stage.cli("config", "rollback", "shop")
     assert "--release 2" in refusal(stage, "config", "rollback", "shop")
@@ -173,7 +177,7 @@ def test_cf_22_a_stop_holds_after_a_trial_with_the_same_id_until_the_release_is_
     until_releases(stage, ("current", 4), ("current", 4))
 
 
-def test_exec_once_refuses_the_options_of_a_trial(stage):
+def test_exec_once_refuses_the_options_of_a_health_check_period(stage):
     for flag in "--check-http=http://127.0.0.1:1/", "--min-uptime=1s":
         assert "--once" in refusal(stage, "config", "exec", "shop", "--only=A", "--once", flag, "--", "true")
 
@@ -188,30 +192,11 @@ def test_render_does_not_replace_the_file_behind_its_standard_output(stage):
     assert (stage.folder / "appended").read_text() == "earlier\n"
 
 
-def test_cf_4_exec_searches_again_while_it_has_no_fallback(stage):
-    def start_instance(name, limit):
-        ready = stage.folder / f"{name}.ready"
-        script = f"trap 'rm -f {ready}; exit' TERM; echo mode=$MODE; sleep 600"
-        trial = ["--min-uptime=0", f"--start-timeout={limit}", f"--check-command=ls {ready}"]
-        start(stage, name, "config", "exec", "shop", "--only=MODE", f"--id={name}", *trial, "--", "sh", "-c", script)
-
-    stage.cli("config", "set", "shop", "mode", "good")
-    start_instance("old", "10m")
-    until(lambda: "mode=good" in stage.log("old"))
-
-    stage.cli("config", "set", "shop", "mode", "bad")
-    start_instance("new", "100ms")
-    until(lambda: "keeps running" in stage.log("new"))
-
-    stage.write("old.ready", "")
-    until(lambda: "mode=good" in stage.log("new"))
-
-
 def test_exec_reads_plain_keys(stage):
     stage.cli("put", "/myapp/db", "")
     stage.cli("put", "/myapp/db/host", "h")
     script = "trap 'exit 7' TERM; echo host=$DB_HOST; while :; do sleep 0.1; done"
-    flags = ["--only=DB_HOST", "--turn-percent=100", "--min-uptime=0"]
+    flags = ["--only=DB_HOST", "--batch-percent=100", "--min-uptime=0"]
     process = start(stage, "exec", "config", "exec", "/myapp/", *flags, "--", "sh", "-c", script)
     until(lambda: "host=h" in stage.log("exec"))
     stage.cli("put", "/myapp/db/host", "other")
@@ -411,18 +396,18 @@ def test_cf_22_the_uptime_counts_from_the_first_successful_check(stage):
     # The command starts for longer than its uptime, and crashes after its first successful checks.
     ready = f"{stage.write('slow', '')}.ready"
     script = f"sleep 4; touch {ready}; sleep 2; exit 1"
-    trial = ["--min-uptime=3s", f"--check-command=ls {ready}"]
+    period = ["--min-uptime=3s", f"--check-command=ls {ready}"]
     stage.cli("config", "set", "shop", "mode", "slow")
-    start(stage, "exec", "config", "exec", "shop", "--only=MODE", *trial, "--", "sh", "-c", script)
-    until(lambda: "during its trial" in stage.log("exec"))
+    start(stage, "exec", "config", "exec", "shop", "--only=MODE", *period, "--", "sh", "-c", script)
+    until(lambda: "during its health check period" in stage.log("exec"))
 
 
 @pytest.mark.parametrize("ending", ["|| exit 1", "|| sleep 600", "&& sleep 2.5"])
-def test_cf_22_only_a_check_after_the_uptime_passes_a_trial(stage, ending):
+def test_cf_22_only_a_check_after_the_uptime_passes_a_health_check_period(stage, ending):
     # Only the first check can succeed, and the later ones never reach the threshold.
     once = stage.write("once", "")
     check = stage.write("check.sh", f"rm {once} {ending}")
-    trial = ["--min-uptime=2s", "--start-timeout=2s", "--check-failures=100", f"--check-command=sh {check}"]
+    period = ["--min-uptime=2s", "--start-timeout=2s", "--check-failures=100", f"--check-command=sh {check}"]
     stage.cli("config", "set", "shop", "mode", "late")
-    start(stage, "exec", "config", "exec", "shop", "--only=MODE", *trial, "--", "sleep", "600")
+    start(stage, "exec", "config", "exec", "shop", "--only=MODE", *period, "--", "sleep", "600")
     until_releases(stage, ("rejected", 0))

@@ -54,11 +54,16 @@ class Shop:
         self.output += result.stdout + result.stderr
         return result.stdout + result.stderr
 
+    def published(self):
+        """Returns the head, the staged values and the items, without the state keys, which readers write."""
+        ranges = [("head", "head.state"), ("items/", "readers")]
+        return [self.stage.cli("get", f"config/shop/{start}", f"config/shop/{end}") for start, end in ranges]
+
     def refuses(self, line, *words):
         """Returns the error of a command, which must write nothing."""
-        before = self.stage.cli("get", "config/shop/head", "config/shop/readers")
+        before = self.published()
         error = self.run(line, *words, succeeds=False)
-        assert self.stage.cli("get", "config/shop/head", "config/shop/readers") == before
+        assert self.published() == before
         return error
 
     def stored(self, path):

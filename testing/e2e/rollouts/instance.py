@@ -10,14 +10,14 @@ from pathlib import Path
 
 from journal import Journal, Life
 from link import Link
-from plan import DEFAULT_TRIAL, Plan, Reader
+from plan import DEFAULT_PERIOD, Plan, Reader
 from pulse import Pulse
 
 from harness import HOST, Member, Site
 
 HERE = Path(__file__).resolve().parent
 SLACK = 1.0
-"""Seconds by which a program may be late. Its crashes, and its start without a check, then still lie in the trial."""
+"""Seconds by which a program may be late. Its crashes, and its start without a check, then still lie in the check period."""
 _EXIT_SECONDS = 0.2
 
 
@@ -43,13 +43,13 @@ class Instance:
         self.is_known = False
         """Whether the store has had a report of this life."""
         self.is_settled = False
-        """Whether this life has completed its first trial."""
+        """Whether this life has completed its first check period."""
         self.is_cached = False
         """Whether the disk should have a good configuration."""
-        self.peers: list[str] = []
-        """The settled lives of others at the start of this one."""
+        self.stable_at_start: str | None = None
+        """The value of the stable release at the start of this life."""
 
-        self._trial = plan.trial
+        self._period = plan.period
         self._exec_cache = "../cache" if plan.shares_cache else "cache"
         self._stage = stage
         self._site = site
@@ -88,8 +88,8 @@ class Instance:
             "PORT": port,
             # Seconds since the start of the program.
             "BOOT": self.reader.boot,
-            "EARLY_CRASH": self._trial / 5,
-            "LATE_CRASH": self._trial - SLACK - _EXIT_SECONDS,
+            "EARLY_CRASH": self._period / 5,
+            "LATE_CRASH": self._period - SLACK - _EXIT_SECONDS,
             "SLACK": SLACK,
         }
         if self.reader.has_cache:
@@ -119,7 +119,7 @@ class Instance:
         flags = ["--check", '"$SERVICE" check "$FOLKMOOT_FILE"', "--reload", reload]
         if self.reader.has_cache:
             flags.append("--cache-dir=cache")
-        if self._trial != DEFAULT_TRIAL:
+        if self._period != DEFAULT_PERIOD:
             flags += ["--interval=200ms", "--timeout=5s"]
         # After a reboot, the daemon starts from the file that it finds.
         return ["sh", "-c", f'{reload}; exec "$@"', "sh", self._site.folkmoot, "render", "template:file", *flags]
@@ -132,9 +132,9 @@ class Instance:
             flags.append(f"--cache-dir={self._exec_cache}")
 
         if self._stage.is_control:
-            flags += ["--min-uptime=100ms", "--turn-percent=100"]
-        elif self._trial != DEFAULT_TRIAL:
-            flags += [f"--min-uptime={self._trial:g}s", "--kill-after=3s"]
+            flags += ["--min-uptime=100ms", "--batch-percent=100"]
+        elif self._period != DEFAULT_PERIOD:
+            flags += [f"--min-uptime={self._period:g}s", "--kill-after=3s"]
             if check:
-                flags.append(f"--start-timeout={3 * self._trial:g}s")
+                flags.append(f"--start-timeout={3 * self._period:g}s")
         return [self._site.folkmoot, "config", "exec", namespace, *flags, "--", self._stage.service, "run"]

@@ -31,7 +31,7 @@ from plan import harms
 class Violation(enum.Enum):
     MINORITY = "a release left fewer than half of two or more instances serving"
     FALSE_SUCCESS = "--wait succeeded although a live reader did not run the release, or none did"
-    LOST = "an instance gave up although it or a peer had a good release"
+    LOST = "an instance gave up although its cache or the stable release was good"
     STUCK = "a good release, a backend or a start did not arrive"
 
 
@@ -41,8 +41,6 @@ class Life:
     served: list[str] = field(default_factory=list)
     harmful: set[str] = field(default_factory=set)
     """The harmful values that it has received."""
-    accepted_at_failure: dict[str, str] = field(default_factory=dict)
-    """The result of `Journal.accepted` when this life last failed on a harmful value, or refused one."""
     is_established: bool = False
     """Whether it has served a good value, or should have. Until then, a release has not taken it down."""
     is_cached: bool = False
@@ -75,15 +73,6 @@ class Journal:
         self.violations.setdefault(violation, f"{detail} line={self._lines}")
         self.is_conclusive |= not self._has_stalled
 
-    def accepted(self) -> dict[str, str]:
-        """Returns the newest value that each life has served without harm."""
-        newest = {}
-        for name, life in self.lives.items():
-            for value in life.served:
-                if not harms(value, name[0]):
-                    newest[name] = value
-        return newest
-
     def read(self) -> None:
         """Applies the new records, and judges the state after each."""
         if self.path.stat().st_size == self._offset:
@@ -104,8 +93,6 @@ class Journal:
             life.harmful.add(detail)
             # With its cache it would serve, so the release has taken it down.
             life.is_established |= event == "starting" and life.is_cached
-        if event in ("failed", "refused") and harms(detail, name[0]):
-            life.accepted_at_failure = self.accepted()
 
         match event:
             case "launched":

@@ -15,9 +15,9 @@ EXEC_KINDS = ["exec", *CHECKED_KINDS]
 TYPED_KINDS = ["python", "node"]
 FLAWS = ["invalid", "early", "late", "sick"]
 
-DEFAULT_TRIAL = 10.0
+DEFAULT_PERIOD = 10.0
 """Seconds for which `config exec` tries a release by default."""
-SHORT_TRIAL = 2.0
+SHORT_PERIOD = 2.0
 DEFAULTS_EVERY = 20
 """Each seed that is a multiple of this runs with the default times."""
 
@@ -62,7 +62,7 @@ class Episode:
 @dataclass
 class Plan:
     seed: int
-    trial: float
+    period: float
     readers: list[Reader]
     absent: str
     """The readers that join later, if at all."""
@@ -73,20 +73,20 @@ class Plan:
     episodes: list[Episode]
 
     def __str__(self) -> str:
-        head = f"seed={self.seed} trial={self.trial} absent={self.absent!r}"
+        head = f"seed={self.seed} period={self.period} absent={self.absent!r}"
         head += f" shares_cache={self.shares_cache} recycles={self.recycles}"
         return "\n  ".join(map(str, [head, *self.readers, *self.episodes]))
 
 
 def generate(seed: int) -> Plan:
     dice = random.Random(seed)
-    trial = DEFAULT_TRIAL if seed % DEFAULTS_EVERY == 0 else SHORT_TRIAL
+    period = DEFAULT_PERIOD if seed % DEFAULTS_EVERY == 0 else SHORT_PERIOD
 
     # In a small fleet of one kind, a single wrong restart already takes the majority down.
     names = NAMES[: dice.choice([1, 2, 2, 2, 3, 3, 3, 3, 4, 5, 6])]
     mixed = [*EXEC_KINDS, "render", *TYPED_KINDS]
     kinds = dice.choices([["exec"], EXEC_KINDS, ["render"], TYPED_KINDS, mixed], [3, 5, 3, 1, 8])[0]
-    readers = [_reader(dice, name, dice.choice(kinds), trial) for name in names]
+    readers = [_reader(dice, name, dice.choice(kinds), period) for name in names]
     absent = names[-1] if len(names) > 2 and dice.random() < 0.3 else ""
     shares_cache = dice.random() < 0.2
     recycles = dice.random() < 0.3
@@ -96,18 +96,18 @@ def generate(seed: int) -> Plan:
     while len(episodes) < length:
         for command in _commands(dice, len(episodes) + 1, names, shares_cache):
             wait = dice.choice([[], ["--wait"], ["--wait"], ["--rollback-on-reject"]])
-            pause = dice.choice([0, 0, 0.5] if wait else [0, 0.3, 1, 2]) * trial
-            incident = _incident(dice, command[0], readers, absent, trial) if dice.random() < 0.7 else None
+            pause = dice.choice([0, 0, 0.5] if wait else [0, 0.3, 1, 2]) * period
+            incident = _incident(dice, command[0], readers, absent, period) if dice.random() < 0.7 else None
             episodes.append(Episode(command + wait, pause, incident))
-    return Plan(seed, trial, readers, absent, shares_cache, recycles, episodes)
+    return Plan(seed, period, readers, absent, shares_cache, recycles, episodes)
 
 
-def _reader(dice: random.Random, name: str, kind: str, trial: float) -> Reader:
+def _reader(dice: random.Random, name: str, kind: str, period: float) -> Reader:
     boots = [0, 0.1, 0.4]
-    # Only a check can show that a program is still starting after its trial.
+    # Only a check can show that a program is still starting after its check period.
     if kind in CHECKED_KINDS:
         boots.append(1.25)
-    return Reader(name, kind, dice.choice(boots) * trial, has_cache=dice.random() < 0.5)
+    return Reader(name, kind, dice.choice(boots) * period, has_cache=dice.random() < 0.5)
 
 
 def _some(dice: random.Random, names: str) -> str:
@@ -131,7 +131,7 @@ def _commands(dice: random.Random, serial: int, names: str, shares_cache: bool) 
             return [release]
 
 
-def _incident(dice: random.Random, verb: str, readers: list[Reader], absent: str, trial: float) -> Incident:
+def _incident(dice: random.Random, verb: str, readers: list[Reader], absent: str, period: float) -> Incident:
     has_files = any(reader.kind == "render" for reader in readers)
     weights = {
         "restart": 6,
@@ -162,4 +162,4 @@ def _incident(dice: random.Random, verb: str, readers: list[Reader], absent: str
 
     manners = ["silence", "reset"] if kind.endswith("outage") else ["terminate", "kill", "crash"]
     moment = dice.choice(["before", "during", "during", "after", "after"])
-    return Incident(kind, moment, round(dice.random() ** 2 * 2 * trial, 2), names, dice.choice(manners))
+    return Incident(kind, moment, round(dice.random() ** 2 * 2 * period, 2), names, dice.choice(manners))

@@ -38,7 +38,9 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument("--logs", type=Path, help="keep the journal and the logs of each failed scenario here")
     parser.add_argument("--node-sdk", type=Path, default=ROOT / "sdk-node", help="folder of the built SDK for Node")
     parser.add_argument("--list", action="store_true", help="print the plans, and play none")
-    parser.add_argument("--control", action="store_true", help="disable turns and trials, and expect violations")
+    parser.add_argument(
+        "--control", action="store_true", help="disable batches and check periods, and expect violations"
+    )
     return parser.parse_intermixed_args()
 
 
@@ -50,7 +52,7 @@ def enter_stage(stage: Stage) -> None:
 
 
 def play(plan: Plan) -> tuple[list[Violation], Counter[str]]:
-    """Plays a plan. Repeats it if it fails after a recorded stall, which can move a crash out of its trial."""
+    """Plays a plan. Repeats it if it fails after a recorded stall, which can move a crash out of its check period."""
     stage = _stage
     shared = stage.member.site
     namespace = f"scenario-{plan.seed}"
@@ -87,7 +89,7 @@ def show_failure(scenario: Scenario, logs: Path | None) -> None:
 
 def play_all(plans: list[Plan], stage: Stage, jobs: int) -> Counter[Violation]:
     began = time.monotonic()
-    longest_first = sorted(plans, key=lambda plan: -plan.trial)
+    longest_first = sorted(plans, key=lambda plan: -plan.period)
     # Threads would share the interpreter's lock, for which the proxies wait for seconds on a busy machine.
     with multiprocessing.get_context("fork").Pool(min(jobs, len(plans)), enter_stage, [stage]) as pool:
         results = pool.map_async(play, longest_first, chunksize=1)

@@ -1,6 +1,7 @@
 """Plays one plan with real processes.
 
 The reports in the store only set the pace: they show when a new reader has arrived. No verdict is based on them.
+The stored stable release decides whether a new instance had anything to fall back to.
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ import contextlib
 import hashlib
 import json
 import math
+import re
 import signal
 import subprocess
 import time
@@ -30,7 +32,7 @@ _REPORTS_POLL_SECONDS = 0.5
 _SHORT_OUTAGE_SECONDS = 2
 # The lease of a report lasts 10 s.
 _EXPIRY_SECONDS = 12
-_HANG_TRIALS = 30
+_HANG_PERIODS = 30
 _RECYCLE_ROUNDS = 2
 
 
@@ -64,8 +66,10 @@ class Scenario:
             self.start([one for one in self.instances.values() if one.name not in self.plan.absent])
 
             for episode in self.plan.episodes:
-                # Without an incident, a release may also meet instances in their first trial.
+                # Without an incident, a release may also meet instances in their first check period.
                 self.settle(fully=episode.incident is not None)
+                if episode is self.plan.episodes[0] and episode.incident:
+                    self.until("the readers mark the first release as stable", lambda: bool(self.stable_value()))
                 self.play_episode(episode)
             self.finish()
 
@@ -79,6 +83,8 @@ class Scenario:
         has_succeeded = self.play_episode(Episode(["set", "value", "last-good-", "--wait"], 0, recycling))
         if self.live() and not has_succeeded:
             self.give_up("the wait for the last, good release failed")
+        if self.live():
+            self.until("the last release is stable", lambda: self.stable_value() == "last-good-")
 
     # Releases.
 
@@ -177,10 +183,10 @@ class Scenario:
                     self.journal.violate(Violation.FALSE_SUCCESS, "the namespace has no readers")
 
     def start(self, instances: list[Instance], keeps_disk: bool = True) -> None:
-        peers = [one.life_name for one in self.live() if one.is_settled]
+        stable = self.stable_value()
         for instance in instances:
             self.counts[f"readers: {instance.reader.kind}"] += 1
-            instance.peers = peers
+            instance.stable_at_start = stable
             instance.start(keeps_disk)
 
     def dismiss(self, instances: list[Instance], manner: str) -> None:
@@ -200,7 +206,7 @@ class Scenario:
         self.until("readers exit", lambda: all(process.poll() is not None for process in processes))
 
     def recycle(self, instances: list[Instance]) -> None:
-        """Restarts each instance as soon as its trial has ended, like a worker, for as long as a publisher waits."""
+        """Restarts each instance as soon as its check period has ended, like a worker, for as long as a publisher waits."""
         rounds = 0
         while instances and (rounds < _RECYCLE_ROUNDS or (self.publisher and self.publisher.poll() is None)):
             for instance in instances:
@@ -208,13 +214,13 @@ class Scenario:
                 if instance.process:
                     self.dismiss([instance], "terminate")
                     self.start([instance])
-                self.pause(self.plan.trial / len(instances))
+                self.pause(self.plan.period / len(instances))
 
             rounds += 1
             instances = [one for one in instances if one.process]
 
     def replace_into_outage(self, instances: list[Instance], manner: str) -> None:
-        """Cuts new instances off between their first configuration and the search for a fallback."""
+        """Cuts new instances off between their first configuration and their fallback."""
         self.dismiss(instances, "terminate")
         self.start(instances, keeps_disk=False)
         self.until("programs start", lambda: all(one.life.harmful or one.life.served for one in instances))
@@ -257,6 +263,9 @@ class Scenario:
             life = lives[name]
             # The rival's release may arrive between the publisher's verdict and its exit.
             values = life.served[served_before:] if has_rival else [life.serving]
+            # A validator also sees failed releases, which its reader doesn't apply. `judge_current` asks the reader.
+            if self.instances[name[0]].reader.kind in TYPED_KINDS:
+                values = life.served
             # The scenario notices the exit of a hopeless instance only at its next poll.
             has_ended = life.is_dismissed or (self.journal.lives[name].is_hopeless and not life.serving)
             if not has_ended and (value not in values or harms(value, name[0])):
@@ -282,7 +291,7 @@ class Scenario:
             if has_exited:
                 self.journal.read()
             may_linger = instance.reader.kind in ("render", *CHECKED_KINDS)
-            if (has_exited or may_linger) and self.is_hopeless(instance, has_exited):
+            if (has_exited or may_linger) and self.is_hopeless(instance):
                 self.counts["starts without any good release to return to"] += 1
                 self.journal.record(instance.life_name, "hopeless")
                 instance.process.terminate()
@@ -291,26 +300,33 @@ class Scenario:
                 self.journal.record(instance.life_name, "lost", f"status={instance.process.returncode}")
                 instance.process = None
 
-    def is_hopeless(self, instance: Instance, has_exited: bool) -> bool:
+    def is_hopeless(self, instance: Instance) -> bool:
         """Returns whether CF-4 leaves a new instance without a release that it can run."""
         life = instance.life
         if life.is_established or instance.is_cached or not life.harmful:
             return False
 
-        peers_values = set()
-        for name in instance.peers:
-            peers_values.update(value for value in self.journal.lives[name].served if not harms(value, name[0]))
+        # The instance has read the stable release at some time between its start and now.
+        values = [instance.stable_at_start, self.stable_value()]
+        return any(value is None or harms(value, instance.name) for value in values)
 
-        def lacks_fallback(accepted: dict[str, str]) -> bool:
-            return all(name in accepted and harms(accepted[name], instance.name) for name in instance.peers)
+    def stable_value(self) -> str | None:
+        """Returns the value of the stable release, from the keys that decision 80 describes."""
+        prefix = f"config/{self.namespace}"
+        kvs = self.member.call("kv/range", key=b64(f"{prefix}/"), range_end=b64(f"{prefix}0"))["kvs"]
+        keys = {base64.b64decode(kv["key"]).decode().removeprefix(f"{prefix}/"): kv for kv in kvs}
+        values = {name: base64.b64decode(kv.get("value", "")).decode() for name, kv in keys.items()}
 
-        # Its rejection can cause a rollback, which reaches the peers after its search, but before this poll.
-        if has_exited and lacks_fallback(life.accepted_at_failure):
-            return True
+        head = json.loads(values["head"])
+        state = keys.get("head.state")
+        is_open = state and int(state["create_revision"]) <= int(keys["head"]["mod_revision"])
+        stable = head["stable"] if is_open else head["release"]
 
-        # It tries only one release of its peers, which may harm it too.
-        has_used_its_try = len(life.harmful) > 1 and bool(life.harmful & peers_values)
-        return has_used_its_try or lacks_fallback(self.journal.accepted())
+        for number in range(stable, 0, -1):
+            record = json.loads(values[f"releases/{number:010}"])
+            if record["kind"] != "rollout" and record["changes"]:
+                return re.search(r"\w+-\w+-\w*$", values[f"values/{number:010}"])[0]
+        return None
 
     def give_up(self, reason: str) -> None:
         self.note(f"reports={self.reports()}")
@@ -323,7 +339,7 @@ class Scenario:
         return [one for one in self.instances.values() if one.process]
 
     def settle(self, fully: bool = True, among: list[Instance] | None = None) -> None:
-        """Waits until the instances, by default all, are connected and, if `fully`, have ended their first trial."""
+        """Waits until the instances, by default all, are connected and, if `fully`, have ended their first check period."""
 
         def have_arrived() -> bool:
             reports = {int(report["process"].split(":")[-1]): report for report in self.reports()}
@@ -331,7 +347,7 @@ class Scenario:
                 report = reports.get(instance.process.pid)
                 instance.is_known = report is not None
                 if report and instance.life.is_established:
-                    has_verdict = report["revision"] > 0 and report.get("phase") != "trial"
+                    has_verdict = report["revision"] > 0 and report.get("phase") != "checking"
                     instance.is_settled |= has_verdict or report["release"] > 0
                     instance.is_cached |= instance.is_settled and instance.reader.has_cache
             awaited = [one for one in self.live() if among is None or one in among]
@@ -346,7 +362,7 @@ class Scenario:
         return [json.loads(base64.b64decode(kv["value"])) for kv in response.get("kvs", [])]
 
     def until(self, event: str, condition: Callable[[], bool], interval: float = _POLL_SECONDS) -> None:
-        deadline = time.monotonic() + HANG_SECONDS + _HANG_TRIALS * self.plan.trial
+        deadline = time.monotonic() + HANG_SECONDS + _HANG_PERIODS * self.plan.period
         while not condition():
             if time.monotonic() > deadline:
                 self.give_up(f"timed out event={event!r}")

@@ -29,7 +29,7 @@ static double now(void) {
     return time.tv_sec + time.tv_nsec / 1e9;
 }
 
-// Returns the time of the fork. On a busy machine, the trial begins long before `main`.
+// Returns the time of the fork. On a busy machine, the check period begins long before `main`.
 static double start_time(void) {
     char word[TEXT_BYTES];
     FILE *stat = fopen("/proc/self/stat", "r");

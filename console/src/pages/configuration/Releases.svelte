@@ -65,7 +65,7 @@
 <section class="card">
   <Table
     label="Releases"
-    titles={['Release', 'Kind', 'Message', 'Author', 'Time', '>Readers', 'Actions']}
+    titles={['Release', 'Kind', 'State', 'Message', 'Author', 'Time', '>Readers', 'Actions']}
     rows={config.releases}
     id={({ number }) => number}
     {selected}
@@ -78,6 +78,10 @@
         <span class={['tag', { warn: release.kind === 'outside' }]}>
           {release.kind}{release.target && ` to ${release.target}`}
         </span>
+      </td>
+      <td title={release.reason}>
+        <span class={['tag', { warn: release.state === 'failed' }]}>{release.state}</span>
+        {#if release.rejected_by}<span class="muted">on {release.rejected_by}</span>{/if}
       </td>
       <td title={release.message} class={{ muted: !release.message }}>{release.message || release.paths.join(', ')}</td>
       <td>

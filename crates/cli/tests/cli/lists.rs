@@ -11,7 +11,7 @@ use crate::support::{Server, eventually, failure, folkmoot, post, run, spawn, te
 const LISTS: [(&str, &str); 24] = [
     ("alarm list", "MEMBER ALARM"),
     ("backup list URL", "TIME REVISION SIZE NAME"),
-    ("config history shop", "RELEASE TIME AUTHOR KIND ITEMS MESSAGE"),
+    ("config history shop", "RELEASE TIME AUTHOR KIND STATE ITEMS MESSAGE"),
     ("config list", "NAMESPACE RELEASE TIME AUTHOR KIND READERS"),
     ("config readers shop", "ID USER PROCESS LABELS RELEASE STATE REASON"),
     ("context list", "NAME CURRENT ENDPOINTS USER"),

@@ -34,7 +34,7 @@ pub(super) struct Releases {
 
 #[derive(Clone, Debug, Default)]
 struct History {
-    /// The first rejection of a live reader, or else the failure of the last one that has ended.
+    /// The stored failure or the first rejection of a live reader, or else the failure of the last one that has ended.
     failure: Option<ReleaseFailure>,
     failed_ms: Option<i64>,
     lag_start_ms: Option<i64>,
@@ -207,12 +207,12 @@ fn describe(config: &ConfigState, ReleaseFailure { reader, release, reason, .. }
         number => format!("release {number}"),
     };
     let Some(reason) = reason else {
-        return format!("Reader {reader} died during its trial of {release}, and no reader runs that.");
+        return format!("Reader {reader} died while trying {release}, and no reader runs that.");
     };
 
     match config.rejecting {
-        0 => format!("Reader {reader} rejected {release} and has ended: {reason}"),
-        1 => format!("Reader {reader} rejected {release}: {reason}"),
+        0 if !config.is_accepted => format!("Reader {reader} rejected {release} and has ended: {reason}"),
+        0 | 1 => format!("Reader {reader} rejected {release}: {reason}"),
         rejecting => {
             format!("{rejecting} of {} readers rejected {release}, first {reader}: {reason}", config.readers)
         }
@@ -286,7 +286,24 @@ mod tests {
         };
         let head = GetResponse { kvs: vec![stored(head, PUBLISHED)], ..GetResponse::default() };
         let kvs = reports.iter().map(|report| stored(report, PUBLISHED + 1)).collect();
-        ConfigState::parse("shop", &[&head, &head, &GetResponse { kvs, ..GetResponse::default() }]).unwrap()
+        let reports = GetResponse { kvs, ..GetResponse::default() };
+        let none = GetResponse::default();
+        ConfigState::parse("shop", &[&head, &head, &reports, &none, &none]).unwrap()
+    }
+
+    #[test]
+    fn a_failed_release_is_a_problem_without_any_report() {
+        let stored = |value: &'static str| {
+            let kv = KeyValue { value: value.into(), mod_revision: PUBLISHED, ..KeyValue::default() };
+            GetResponse { kvs: vec![kv], ..GetResponse::default() }
+        };
+        let head = stored(r#"{"release":2,"oldest":1,"stable":1,"items":"digest"}"#);
+        let none = GetResponse::default();
+
+        for (state, expected) in [("{}", vec![]), (r#"{"failure":{"reader":"a"}}"#, vec![ReleaseRejected])] {
+            let config = ConfigState::parse("shop", &[&head, &head, &none, &stored(state), &none]).unwrap();
+            assert_eq!(kinds(&config, 0), expected);
+        }
     }
 
     /// Judges a namespace whose conditions began at the time 0. A lag may last 100 ms, and a rollout 200 ms.
@@ -327,13 +344,13 @@ mod tests {
     }
 
     #[test]
-    fn an_ended_reader_is_evidence_only_if_it_has_responded_or_has_died_in_its_trial() {
-        let on_trial = r#","phase":"trial""#;
+    fn an_ended_reader_is_evidence_only_if_it_has_responded_or_has_died_in_its_health_check_period() {
+        let checking = r#","phase":"checking""#;
         let cases = [
             (report("canary", PUBLISHED, ""), false, Some(true)),
             (report("canary", PUBLISHED, r#","rejection":"no""#), false, Some(false)),
-            (report("canary", 0, on_trial), true, Some(false)),
-            (report("canary", 0, on_trial), false, None),
+            (report("canary", 0, checking), true, Some(false)),
+            (report("canary", 0, checking), false, None),
             (report("canary", 3, ""), true, None),
             (report("other", PUBLISHED, ""), false, None),
         ];

@@ -116,7 +116,7 @@ fn rejection(config: &Subject, change: &KeyChange) -> Option<Event> {
         return None;
     }
 
-    // The release in the report may be the rejected one, if the reader has had it on trial.
+    // The release in the report may be the rejected one, if the reader has tried it.
     let text = format!("Reader {} rejected the newest values of {config}", detail(&rejection.reader));
     let text = with_detail(text, &rejection.reason);
     Some(Event::of(change, EventKind::ReleaseRejected, config, &text).about(&rejection.reader).bad())

@@ -215,7 +215,7 @@ fn a_release_is_one_event_and_names_no_value() {
 fn a_rejection_is_reported_once_and_only_for_the_reader_that_tried_the_release() {
     let key = "config/shop/readers/ab.json";
     let accepted = report("settled", None);
-    let returning = report("trial", Some("port is taken"));
+    let returning = report("checking", Some("port is taken"));
     let mut timeline = Timeline::of_all();
 
     assert_eq!(

@@ -268,7 +268,7 @@ class Config:
 
         ``model`` is a pydantic model, a dataclass, or a callable that converts a dictionary. A configuration
         that does not fit it, or that ``validate(old, new)`` rejects, is not used: the last valid one remains.
-        If the first one is invalid, the reader tries its cache, or else the release that another reader runs.
+        If the first one is invalid, the reader tries the stable release, or else its cache.
         If that fails too, the call raises ``Rejected`` or ``InvalidConfig``.
 
         ``on_change(old, new)`` puts each valid configuration into effect, and the first one, with ``None`` as

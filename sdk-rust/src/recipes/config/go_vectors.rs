@@ -11,6 +11,7 @@ use super::formats::item::Reading;
 use super::formats::slots::{ItemText, Replacements, Scalar};
 use super::formats::tree::{Items, Selection};
 use super::releases::ledger::Rollout;
+use super::rules::{self, Evidence, Outcome, ReleaseState, Start};
 use super::secrets::cipher::{self, Keyring, Recipients};
 use crate::recipes::go_vectors::{Generator, PART_SEPARATOR, check, committed};
 
@@ -108,6 +109,32 @@ fn the_vectors_of_positions_are_current() {
         json!({"namespace": namespace, "id": id, "position": position.unwrap()})
     });
     check("positions.json", cases);
+}
+
+/// Lists the result of each rule for all of its inputs.
+#[test]
+fn the_vectors_of_release_rules_are_current() {
+    let mut cases = Vec::new();
+    for (first, second) in [(false, false), (false, true), (true, false), (true, true)] {
+        let result = rules::state(first, second);
+        cases.push(json!({"rule": "state", "is_open": first, "has_failure": second, "result": result}));
+
+        for state in [ReleaseState::Pending, ReleaseState::Stable, ReleaseState::Failed] {
+            let start = Start { state, has_passed: first, has_other_cache: second };
+            let result = json!([start.needs_slot(), start.order(false), start.order(true)]);
+            cases.push(json!({"rule": "start", "start": start, "result": result}));
+
+            for outcome in [Outcome::Accepted, Outcome::Rejected, Outcome::FailedLater] {
+                let evidence = Evidence { state, outcome, is_awaited: first, is_leaving: second };
+                cases.push(json!({"rule": "decide", "evidence": evidence, "result": evidence.decide()}));
+            }
+            if second {
+                let result = rules::may_try(state, first);
+                cases.push(json!({"rule": "may_try", "state": state, "has_worked": first, "result": result}));
+            }
+        }
+    }
+    check("release_rules.json", cases);
 }
 
 fn decrypts_to(case: &Value, secret: &Scalar) -> bool {

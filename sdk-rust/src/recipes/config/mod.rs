@@ -26,6 +26,7 @@ mod hash;
 mod namespace;
 mod publishing;
 pub(super) mod releases;
+mod rules;
 mod secrets;
 mod subscribing;
 
@@ -43,6 +44,7 @@ pub use publishing::wait::Wait;
 pub use releases::history::Release;
 pub use releases::ledger::ReleaseKind;
 pub use releases::readers::{ReaderState, ReaderStatus};
+pub use rules::ReleaseState;
 #[doc(hidden)]
 pub use secrets::cipher::generate_key;
 #[doc(hidden)]
@@ -51,10 +53,10 @@ pub use secrets::masking::ItemChange;
 pub use secrets::masking::Secrets;
 #[doc(hidden)]
 pub use secrets::redact::redact;
+pub use subscribing::batches::RollingRestart;
 #[doc(hidden)]
 pub use subscribing::builder::ConfigOptions;
 pub use subscribing::builder::{ConfigBuilder, ConfigChange, ConfigEvent, Rejection, Source};
 #[doc(hidden)]
 pub use subscribing::model::Refusal;
 pub use subscribing::reader::ConfigWatch;
-pub use subscribing::turns::Turns;

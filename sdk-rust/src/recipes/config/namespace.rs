@@ -10,6 +10,8 @@ use crate::kv::{Get, KeyValue, Keys};
 
 pub(super) const HEAD: &str = "head";
 pub(super) const STAGED: &str = "head.staged";
+pub(super) const STATE: &str = "head.state";
+pub(super) const ROLLOUT_STATE: &str = "head.state.rollout";
 pub(super) const SCHEMA: &str = "schema";
 pub(super) const RECIPIENTS: &str = "age-recipients";
 pub(super) const RECORDS: &str = "releases/";
@@ -37,8 +39,13 @@ pub(super) fn items_prefix(namespace: &str) -> String {
     if is_plain(namespace) { namespace.to_owned() } else { key_of(namespace, "items/") }
 }
 
-/// Returns the keys that a reader follows: the head, the staged values and the items. They are adjacent, so one watch
-/// receives a whole release.
+/// Returns whether readers write this one of the [`live_keys`], so that its put is no change of the configuration.
+pub(super) fn is_state_key(namespace: &str, key: &[u8]) -> bool {
+    key.starts_with(key_of(namespace, STATE).as_bytes())
+}
+
+/// Returns the keys that a reader follows: the head, the staged values, the states and the items. They are adjacent,
+/// so one watch receives a whole release.
 pub(super) fn live_keys(namespace: &str) -> Keys {
     // `0` follows `/`, so the range ends right after the keys below `items/`.
     Keys::range(key_of(namespace, HEAD)..key_of(namespace, "items0"))

@@ -1,6 +1,6 @@
 schema: 1
 id: config/a-new-reader-falls-back
-about: A new reader that rejects the newest release starts with that of another reader, and reports the rejection.
+about: A new reader that rejects the newest release starts with the stable one, and reports the rejection.
 clauses: [CF-4]
 leaves_leases: true
 actors:

@@ -9,26 +9,26 @@ use clap::Args;
 use folkmoot_client::recipes::config::{ConfigChange, ConfigEvent, ConfigWatch};
 use serde_json::{Map, Value};
 
+use super::check_period::{CheckPeriod, CheckPeriodArgs, Rules, Verdict};
 use super::environment::EnvironmentArgs;
-use super::trial::{Rules, Trial, TrialArgs, Verdict};
-use super::{LayerArgs, ReaderArgs, TurnArgs, note_event, note_missing};
+use super::{BatchArgs, LayerArgs, ReaderArgs, note_event, note_missing};
 use crate::child::{ChildArgs, Running, is_ctrl_c, is_signalled, outcome};
 use crate::context::Context;
 use crate::failure::Result;
 use crate::output::note;
 use crate::signals::StopRequests;
 
-/// Time in a turn for starting the command and for reporting the verdict.
-const TURN_MARGIN: Duration = Duration::from_secs(5);
+/// Time in a batch for starting the command and for reporting the verdict.
+const BATCH_MARGIN: Duration = Duration::from_secs(5);
 
 /// Run a command with the configuration as environment variables, and restart it after each change
 ///
 /// limits/rps becomes LIMITS_RPS, and a list becomes JSON. Variables can control a program, so bound their
 /// names with --prefix or --only.
 ///
-/// The instances of a namespace restart in turn. A command that fails its trial returns to the previous
-/// values, and stops the release for the other instances. Exits with the command's exit code. For a program
-/// that reloads a file after a signal, use render --reload.
+/// The instances of a namespace restart in batches. A command that fails its health check period returns to the
+/// previous values, and marks the release as failed. Exits with the command's exit code. For a program that reloads a
+/// file after a signal, use render --reload.
 #[derive(Args)]
 #[command(after_help = "\
 Examples:
@@ -44,10 +44,10 @@ pub(super) struct ExecArgs {
     command: Vec<OsString>,
     #[command(flatten)]
     environment: EnvironmentArgs,
-    /// Run the command once, without a trial, and ignore later changes
+    /// Run the command once, without a health check period, and ignore later changes
     #[arg(long, conflicts_with_all = ["probe", "min_uptime"])]
     once: bool,
-    /// Keep the last accepted configuration here, to start despite an outage or a rejected release
+    /// Keep the last accepted configuration here, to start despite an outage
     #[arg(long, value_name = "DIR")]
     cache_dir: Option<PathBuf>,
     #[command(flatten)]
@@ -57,16 +57,16 @@ pub(super) struct ExecArgs {
     #[command(flatten)]
     child: ChildArgs,
     #[command(flatten)]
-    turns: TurnArgs,
+    batches: BatchArgs,
     #[command(flatten)]
-    trial: TrialArgs,
+    check_period: CheckPeriodArgs,
 }
 
 impl ExecArgs {
     pub async fn run(self, context: &Context) -> Result<()> {
-        let rules = self.trial.rules(self.environment.credentials)?;
-        let turn_limit = self.child.kill_after.saturating_add(rules.limit).saturating_add(TURN_MARGIN);
-        let turns = self.turns.with_times(turn_limit, rules.typical());
+        let rules = self.check_period.rules(self.environment.credentials)?;
+        let batch_limit = self.child.kill_after.saturating_add(rules.limit).saturating_add(BATCH_MARGIN);
+        let batches = self.batches.with_times(batch_limit, rules.typical());
 
         let store = context.connect.lazy()?;
         let mut builder =
@@ -77,7 +77,7 @@ impl ExecArgs {
         if let Some(dir) = &self.cache_dir {
             builder = builder.cache_dir(dir);
         }
-        builder = if self.once { builder.once() } else { builder.in_turns(turns) };
+        builder = if self.once { builder.once() } else { builder.rolling_restart(batches) };
 
         let environment = self.environment.clone();
         let mut config =
@@ -100,14 +100,14 @@ impl ExecArgs {
         self.environment.note_omitted(&current.new);
 
         let running = self.environment.start(&self.command, &current.new)?;
-        let trial = rules.begin();
+        let check_period = rules.begin();
         let supervisor = Supervisor {
             args: self,
             config,
             rules,
             current,
             running,
-            trial,
+            check_period,
             has_ended: false,
             has_worked: false,
         };
@@ -121,10 +121,10 @@ struct Supervisor<'a> {
     rules: Rules,
     current: ConfigChange<Value>,
     running: Running,
-    trial: Trial,
+    check_period: CheckPeriod,
     /// Whether the command has ended, and waits for other values.
     has_ended: bool,
-    /// Whether the command has passed any trial.
+    /// Whether the command has passed any health check period.
     has_worked: bool,
 }
 
@@ -133,7 +133,6 @@ impl Supervisor<'_> {
     /// request, or after an exit that no other configuration follows.
     async fn run(mut self, mut stop_requests: StopRequests) -> Result<()> {
         loop {
-            let lasting_failure = self.trial.lasting_failure();
             // The stop request has priority: a service manager signals the command too, whose end is then no failure.
             tokio::select! {
                 biased;
@@ -146,18 +145,13 @@ impl Supervisor<'_> {
                         return outcome(status);
                     }
                 }
-                verdict = self.trial.next(), if !self.has_ended => {
+                verdict = self.check_period.next(), if !self.has_ended => {
                     self.confirm(verdict).await;
                 }
                 event = self.config.next() => match event? {
                     ConfigEvent::Changed(change) => self.apply(change).await?,
                     event => note_event(&event),
                 },
-                // The command has never worked. Reporting its failure again repeats the search for a fallback
-                // configuration, which an outage may have hidden.
-                verdict = lasting_failure, if !self.has_worked && !self.has_ended => {
-                    self.config.confirm(&self.current, verdict).await;
-                }
             }
         }
     }
@@ -165,19 +159,21 @@ impl Supervisor<'_> {
     /// Reports the exit of the command as a verdict on its configuration, unless the exit is a regular end. Returns
     /// whether the command starts again, with other values.
     async fn judge_exit(&mut self, status: ExitStatus) -> bool {
-        let is_on_trial = !self.trial.is_decided();
+        let is_checking = !self.check_period.is_decided();
         let verdict = match outcome(status) {
-            // Ctrl-C, or a stop signal after the trial, ends the command on purpose and is no verdict.
-            Err(failure) if is_ctrl_c(&failure) || (is_signalled(&failure) && !is_on_trial) => return false,
+            // Ctrl-C, or a stop signal after the health check period, ends the command on purpose and is no verdict.
+            Err(failure) if is_ctrl_c(&failure) || (is_signalled(&failure) && !is_checking) => return false,
             Err(_) => Err(format!("command failed with {status}")),
             // The command kept running with earlier values, so even a successful exit is a failure of this release.
             // Accepting it would end one instance after the other.
-            Ok(()) if is_on_trial && self.has_worked => Err("command ended during its trial".to_owned()),
-            Ok(()) if is_on_trial && self.trial.has_been_healthy() => Ok(()),
+            Ok(()) if is_checking && self.has_worked => {
+                Err("command ended during its health check period".to_owned())
+            }
+            Ok(()) if is_checking && self.check_period.has_been_healthy() => Ok(()),
             // Many programs exit with 0 after a wrong value. The command may also be a job, so it is not repeated.
-            Ok(()) if is_on_trial && !self.args.once => {
-                let reason =
-                    "command ended during its trial; if that is normal, pass --once or lower --min-uptime";
+            Ok(()) if is_checking && !self.args.once => {
+                let reason = "command ended during its health check period; if that is normal, \
+                              pass --once or lower --min-uptime";
                 note(reason);
                 self.config.abandon(&self.current, reason.to_owned()).await;
                 return false;
@@ -194,8 +190,10 @@ impl Supervisor<'_> {
         match verdict {
             Ok(()) => self.has_worked = true,
             Err(reason) if is_replaced => note(&format!("release rejected: {reason}")),
-            Err(reason) if self.has_ended && !self.trial.is_decided() && !self.args.once => {
-                note(&format!("{reason} during its trial, and no other configuration is left to try"));
+            Err(reason) if self.has_ended && !self.check_period.is_decided() && !self.args.once => {
+                note(&format!(
+                    "{reason} during its health check period, and no other configuration is left to try"
+                ));
             }
             // This process is about to end with the command's exit code.
             Err(_) if self.has_ended => {}
@@ -204,7 +202,7 @@ impl Supervisor<'_> {
         is_replaced
     }
 
-    /// Restarts the command for a new configuration, and begins a new trial.
+    /// Restarts the command for a new configuration, and begins a new health check period.
     async fn apply(&mut self, change: ConfigChange<Value>) -> Result<()> {
         let environment = &self.args.environment;
         environment.note_omitted(&change.new);
@@ -213,7 +211,7 @@ impl Supervisor<'_> {
         self.current = change;
         // The command already has these variables, so its verdict also holds for this configuration.
         if is_unchanged && !self.has_ended {
-            self.trial.repeat();
+            self.check_period.repeat();
             return Ok(());
         }
 
@@ -223,7 +221,7 @@ impl Supervisor<'_> {
         self.running = environment.start(&self.args.command, &self.current.new)?;
         self.has_ended = false;
 
-        self.trial = self.rules.begin();
+        self.check_period = self.rules.begin();
         Ok(())
     }
 }

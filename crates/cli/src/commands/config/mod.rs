@@ -1,5 +1,6 @@
 //! Configuration: the commands below `config`.
 
+mod check_period;
 mod diff;
 mod encryption;
 mod environment;
@@ -8,7 +9,6 @@ pub mod literals;
 mod publish;
 mod read;
 mod status;
-mod trial;
 mod wait;
 
 use std::io::{self, Read as _};
@@ -19,7 +19,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use clap::{Args, Subcommand};
 use folkmoot_client::Client;
-use folkmoot_client::recipes::config::{ConfigBuilder, ConfigEvent, Reading, Secrets, Turns};
+use folkmoot_client::recipes::config::{ConfigBuilder, ConfigEvent, Reading, RollingRestart, Secrets};
 use serde_json::Value;
 
 use self::encryption::KeyFileArgs;
@@ -142,17 +142,17 @@ impl ReaderArgs {
 
 /// The pace of a command that restarts or reloads a program.
 #[derive(Args)]
-pub struct TurnArgs {
+pub struct BatchArgs {
     /// Share of the namespace's instances that apply a release at once; at least one does
     #[arg(long, value_name = "PERCENT", default_value_t = 25, conflicts_with = "once")]
     #[arg(value_parser = clap::value_parser!(u8).range(1..=100))]
-    turn_percent: u8,
+    batch_percent: u8,
 }
 
-impl TurnArgs {
-    /// Returns turns that last at most `limit`, and usually `typical`.
-    pub fn with_times(&self, limit: Duration, typical: Duration) -> Turns {
-        Turns { percent: self.turn_percent, limit, typical }
+impl BatchArgs {
+    /// Returns a rolling restart whose batches last at most `limit`, and usually `typical`.
+    pub fn with_times(&self, limit: Duration, typical: Duration) -> RollingRestart {
+        RollingRestart { percent: self.batch_percent, limit, typical }
     }
 }
 

@@ -132,6 +132,16 @@ Examples:
         #[command(flatten)]
         release: ReleaseArgs,
     },
+    /// Make a failed release pending again, so that all readers give it another try
+    ///
+    /// Use it when the cause lay elsewhere, as with a canary that was killed. `config history` shows the reason.
+    #[command(after_help = "Examples:\n  folkmoot config retry gateway --wait")]
+    Retry {
+        /// Namespace
+        namespace: String,
+        #[command(flatten)]
+        wait: WaitArgs,
+    },
     /// Delete a namespace with its items, its schema and all its releases
     ///
     /// Fails while `config readers` lists a reader. No rollback restores a deleted namespace.
@@ -307,6 +317,15 @@ impl PublishCommand {
                 let config = release.config(&store, &namespace);
                 let published = config.abort(&release.message).await?;
                 release.finish(context, &config, published).await
+            }
+            Self::Retry { namespace, wait } => {
+                let config = store.config(&namespace);
+                let revision = config.retry().await?;
+                context.printer.print(
+                    || plain::lines(["readers will try the release again"]),
+                    || json!({ "revision": revision }),
+                )?;
+                wait.run(&config, revision, None).await
             }
             Self::DeleteNamespace { namespace, force } => {
                 store.config(&namespace).delete(force).await?;

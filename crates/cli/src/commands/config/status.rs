@@ -17,6 +17,7 @@ pub(super) enum StatusCommand {
     List,
     /// List the releases of a namespace, newest first
     ///
+    /// A release is pending until all readers have accepted it (stable), or one has rejected it (failed).
     /// Plain puts and deletions of items appear as releases of the kind "outside".
     /// The author is the authenticated user. Without a login, and on etcd, the publisher states it.
     #[command(after_help = "Examples:\n  folkmoot config history gateway")]
@@ -44,7 +45,7 @@ impl StatusCommand {
                 if releases.is_empty() {
                     note_missing(&store, "releases").await;
                 }
-                let titles = ["RELEASE", "TIME", "AUTHOR", "KIND", "ITEMS", "MESSAGE"];
+                let titles = ["RELEASE", "TIME", "AUTHOR", "KIND", "STATE", "ITEMS", "MESSAGE"];
                 context.printer.print_list(titles, releases.iter().map(release_row), || json!(releases))
             }
             Self::Readers { namespace } => {
@@ -103,7 +104,17 @@ pub(super) fn kind(release: &Release) -> String {
     if release.target.is_empty() { kind } else { format!("{kind} to {}", release.target) }
 }
 
-fn release_row(release: &Release) -> [String; 6] {
+/// Returns the state with its cause, as in `failed (web-1: no port)`.
+fn state(release: &Release) -> String {
+    let state = format!("{:?}", release.state).to_lowercase();
+    if release.reason.is_empty() {
+        return state;
+    }
+    let cause = list::short(&format!("{}: {}", release.rejected_by, release.reason));
+    format!("{state} ({cause})")
+}
+
+fn release_row(release: &Release) -> [String; 7] {
     let Release { number, time_ms, author, stated_author, paths, message, .. } = release;
     let states_another = !stated_author.is_empty() && stated_author != author;
     [
@@ -111,6 +122,7 @@ fn release_row(release: &Release) -> [String; 6] {
         list::time(*time_ms),
         if states_another { format!("{author} (stated: {stated_author})") } else { author.clone() },
         kind(release),
+        state(release),
         list::short(&paths.join(" ")),
         message.clone(),
     ]

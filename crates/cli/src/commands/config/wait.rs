@@ -23,7 +23,7 @@ pub(super) struct WaitArgs {
     /// Wait, and take the release back if a reader rejects it
     #[arg(long)]
     pub rollback_on_reject: bool,
-    /// Limit of the whole wait [default: 30s and two turns of restarts for each confirmation]
+    /// Limit of the whole wait [default: 30s and two batches of restarts for each confirmation]
     #[arg(long, value_name = "DURATION", value_parser = duration, requires = "waits")]
     timeout: Option<Duration>,
     /// Let the wait succeed without a reader, as in a first deployment

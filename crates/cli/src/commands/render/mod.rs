@@ -26,7 +26,7 @@ use self::files::{FileArgs, Previous, ReloadMark, target_of, unwritable};
 use self::includes::Includes;
 use self::sources::Sources;
 use self::templates::Templates;
-use super::config::{ReaderArgs, TurnArgs};
+use super::config::{BatchArgs, ReaderArgs};
 use crate::child::{CredentialArgs, Running};
 use crate::context::Context;
 use crate::failure::{Failure, Result};
@@ -38,8 +38,8 @@ use crate::values::duration;
 const RETRY_AFTER: Duration = Duration::from_secs(10);
 /// Pause before the program receives texts again that it has refused, because each attempt may stop it.
 const REFUSAL_PAUSE: Duration = Duration::from_secs(300);
-/// Time that a turn allows for reading the store and writing the files.
-const TURN_MARGIN: Duration = Duration::from_secs(5);
+/// Time that a batch allows for reading the store and writing the files.
+const BATCH_MARGIN: Duration = Duration::from_secs(5);
 
 /// Write files from Jinja templates, and keep them current
 ///
@@ -49,7 +49,7 @@ const TURN_MARGIN: Duration = Duration::from_secs(5);
 /// continue with the last good one.
 #[derive(Args)]
 #[command(group = ArgGroup::new("commands").multiple(true))]
-#[command(mut_arg("turn_percent", |flag| flag.requires("reload")))]
+#[command(mut_arg("batch_percent", |flag| flag.requires("reload")))]
 #[command(after_help = "\
 Examples:
   folkmoot render hosts.j2:hosts --once
@@ -67,7 +67,7 @@ pub struct RenderArgs {
     /// Shell command that must accept each new file first; FOLKMOOT_FILE is its path, FOLKMOOT_TARGET its destination; may be repeated
     #[arg(long, value_name = "COMMAND", group = "commands")]
     check: Vec<String>,
-    /// Shell command to run after files were replaced, by the readers of a release in turn; may be repeated
+    /// Shell command to run after files were replaced, by the readers of a release in batches; may be repeated
     #[arg(long, value_name = "COMMAND", group = "commands")]
     reload: Vec<String>,
     /// Folder of the files for include, import and extends; may be repeated
@@ -93,7 +93,7 @@ pub struct RenderArgs {
     #[command(flatten)]
     credentials: CredentialArgs,
     #[command(flatten)]
-    turns: TurnArgs,
+    batches: BatchArgs,
     /// Namespace of the services, unless a template passes one as the last argument
     #[arg(long, value_name = "NAMESPACE", default_value = "default")]
     namespace: String,
@@ -174,7 +174,7 @@ impl RenderArgs {
         Ok(())
     }
 
-    /// Returns the reader of a configuration namespace. With `--reload`, the readers apply a release in turn.
+    /// Returns the reader of a configuration namespace. With `--reload`, the readers apply a release in batches.
     fn reader_of(&self, store: &Client, namespace: &str) -> ConfigBuilder<serde_json::Value> {
         let mut builder = self.reader.builder(store, namespace);
         if self.once || self.dry_run {
@@ -190,9 +190,9 @@ impl RenderArgs {
         let checks = self.files.len() * self.check.len();
         // A failed reload is followed by one with the old files.
         let reloads = 2 * self.reload.len();
-        // A turn must allow each of these commands its full timeout.
-        let limit = self.timeout * (checks + reloads) as u32 + self.interval + TURN_MARGIN;
-        builder.begin_with_cache().in_turns(self.turns.with_times(limit, self.interval))
+        // A batch must allow each of these commands its full timeout.
+        let limit = self.timeout * (checks + reloads) as u32 + self.interval + BATCH_MARGIN;
+        builder.begin_with_cache().rolling_restart(self.batches.with_times(limit, self.interval))
     }
 
     fn print(&self, printer: Printer, texts: &[String]) -> Result<()> {
@@ -241,7 +241,8 @@ impl RenderArgs {
                 }
             };
 
-            // A release that has reached the program gets no second trial, because each one may stop the program.
+            // A release that has reached the program gets no second try, because each one may stop the
+            // program.
             let may_retry = replaced.is_err();
             let result = match replaced {
                 Ok((texts, previous)) if were_files_loaded => {

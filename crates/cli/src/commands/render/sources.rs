@@ -59,8 +59,8 @@ struct ConfigFeed {
     watch: ConfigWatch<Json>,
     current: ConfigChange<Json>,
     /// Whether `current` awaits its first verdict.
-    is_on_trial: bool,
-    /// Whether a rejected release may get another trial.
+    is_checking: bool,
+    /// Whether a rejected release may get another try.
     may_retry: bool,
 }
 
@@ -166,7 +166,7 @@ impl<'a> Sources<'a> {
             .collect())
     }
 
-    /// Opens the watch of a source. The first release of a configuration is on trial.
+    /// Opens the watch of a source. The first release of a configuration needs a verdict.
     async fn open(&self, source: &Source) -> Result<Feed> {
         let (kind, name) = source;
         if let Some((layout, service)) = registry_of(source) {
@@ -185,7 +185,7 @@ impl<'a> Sources<'a> {
             let ConfigEvent::Changed(current) = watch.next().await? else {
                 unreachable!("the first event is a change")
             };
-            return Ok(Feed::Config(ConfigFeed { watch, current, is_on_trial: true, may_retry: false }));
+            return Ok(Feed::Config(ConfigFeed { watch, current, is_checking: true, may_retry: false }));
         }
 
         let view = PrefixView::of_keys(&self.store, keys_of(source)).await?;
@@ -204,10 +204,10 @@ impl<'a> Sources<'a> {
             return;
         }
 
-        // While a release is on trial, only the feeds of keys are polled. A second release in the same update would
-        // share its verdict, so a bad one could cause the rejection of another namespace's.
-        let has_trial = self.has_trial();
-        let feeds = self.feeds.values_mut().filter(|feed| !has_trial || !matches!(feed, Feed::Config(_)));
+        // While a release is being checked, only the feeds of keys are polled. A second release in the same update
+        // would share its verdict, so a bad one could cause the rejection of another namespace's.
+        let is_checking = self.is_checking();
+        let feeds = self.feeds.values_mut().filter(|feed| !is_checking || !matches!(feed, Feed::Config(_)));
         let changes: Vec<_> = feeds.map(|feed| Box::pin(feed.changed())).collect();
         if changes.is_empty() {
             return std::future::pending().await;
@@ -223,14 +223,14 @@ impl<'a> Sources<'a> {
     }
 
     /// Returns whether the values of any configuration await their first verdict.
-    fn has_trial(&mut self) -> bool {
-        self.configs().any(|config| config.is_on_trial)
+    fn is_checking(&mut self) -> bool {
+        self.configs().any(|config| config.is_checking)
     }
 
     /// Reports to publishers that the current values are in effect.
     pub async fn accept(&mut self) {
         for config in self.configs() {
-            config.is_on_trial = false;
+            config.is_checking = false;
             config.watch.confirm(&config.current, Ok(())).await;
         }
     }
@@ -238,35 +238,35 @@ impl<'a> Sources<'a> {
     /// Reports a failed update to the publishers, and returns whether a configuration has fallen back to its last good
     /// values. The caller then updates the files again.
     ///
-    /// The suspects are the releases on trial, which have no verdict yet. If there are none, all releases are suspects.
-    /// With `may_retry`, [`Self::retry`] gives the rejected releases another trial.
+    /// The suspects are the releases being checked, which have no verdict yet. If there are none, all releases are
+    /// suspects. With `may_retry`, [`Self::retry`] gives the rejected releases another try.
     pub async fn reject(&mut self, reason: &str, may_retry: bool) -> bool {
-        let releases_on_trial = self.configs().filter(|config| config.is_on_trial).count();
-        // At the start, all namespaces are on trial together, so a good release may be rejected with a bad one.
-        let is_cause_unclear = releases_on_trial > 1;
+        let unchecked_releases = self.configs().filter(|config| config.is_checking).count();
+        // At the start, all namespaces are checked together, so a good release may be rejected with a bad one.
+        let is_cause_unclear = unchecked_releases > 1;
 
         for feed in self.feeds.values_mut() {
             let Feed::Config(config) = feed else { continue };
-            let is_suspect = config.is_on_trial || releases_on_trial == 0;
+            let is_suspect = config.is_checking || unchecked_releases == 0;
             if !is_suspect {
                 continue;
             }
 
-            config.is_on_trial = false;
+            config.is_checking = false;
             let verdict = Err(reason.to_owned());
             let has_fallback = config.watch.confirm(&config.current, verdict).await;
             if has_fallback {
                 config.may_retry = may_retry || is_cause_unclear;
-                // The watch delivers the last good values as its next change, which puts them on trial.
+                // The watch delivers the last good values as its next change, which needs a verdict too.
                 feed.changed().await;
             }
         }
 
-        // The loop has ended all earlier trials, so only a fallback can be on trial now.
-        self.has_trial()
+        // The loop has ended all earlier health check periods, so only a fallback can await a verdict now.
+        self.is_checking()
     }
 
-    /// Requests another trial of the rejected releases that may have one.
+    /// Requests another try of the rejected releases that may have one.
     pub async fn retry(&mut self) {
         for config in self.configs() {
             if std::mem::take(&mut config.may_retry) {
@@ -282,14 +282,15 @@ impl<'a> Sources<'a> {
 }
 
 impl Feed {
-    /// Waits for the next change. A new configuration becomes current, and is on trial. Errors are noted and retried.
+    /// Waits for the next change. A new configuration becomes current, and needs a verdict. Errors are noted and
+    /// retried.
     async fn changed(&mut self) {
         loop {
             let result = match self {
                 Self::Config(config) => match config.watch.next().await {
                     Ok(ConfigEvent::Changed(change)) => {
                         config.current = change;
-                        config.is_on_trial = true;
+                        config.is_checking = true;
                         return;
                     }
                     other => other.map(|event| note_event(&event)),

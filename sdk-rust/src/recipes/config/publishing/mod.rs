@@ -5,4 +5,5 @@ pub(super) mod purge;
 mod recipients;
 mod removal;
 pub(super) mod responses;
+mod retry;
 pub(super) mod wait;

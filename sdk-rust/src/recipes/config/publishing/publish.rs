@@ -9,7 +9,7 @@ use super::purge::purge_item;
 use super::removal::{Eviction, exceeds_quota};
 use crate::backoff::Backoff;
 use crate::error::{Error, ErrorKind, Result};
-use crate::kv::{Compare, Delete, Get, Is, Keys, Op, Put, Txn};
+use crate::kv::{Compare, Delete, Get, Is, KeyValue, Keys, Op, Put, Txn};
 use crate::recipes::config::formats::item;
 use crate::recipes::config::formats::limits::CHANGE_BYTES_MAX;
 use crate::recipes::config::formats::tree::{self, Changes, Items};
@@ -18,6 +18,8 @@ use crate::recipes::config::namespace::{
 };
 use crate::recipes::config::releases::history::{self, Release, Snapshot};
 use crate::recipes::config::releases::ledger::{self, Head, Ledger, Record, ReleaseKind, Rollout};
+use crate::recipes::config::releases::states::{Findings, Track};
+use crate::recipes::config::rules::ReleaseState;
 use crate::recipes::config::secrets::cipher::{Keyring, Recipients, is_ciphertext};
 use crate::recipes::config::secrets::encryption::{self, Encryption};
 use crate::recipes::config::secrets::masking::{ItemChange, Secrets};
@@ -180,6 +182,7 @@ impl Config {
         values: &Changes,
         ops: Vec<Op>,
     ) -> Result<bool> {
+        let record = Record { verdicts: snapshot.verdicts(), ..record };
         let items = Keys::prefix(items_prefix(&self.namespace));
         let mut txn = Txn::new()
             .when(Compare::mod_revision(self.own_key(HEAD)?, Is::Equal, snapshot.head_revision))
@@ -187,6 +190,14 @@ impl Config {
             .and_then(Put::new(self.own_key(HEAD)?, ledger::encode(&head)))
             .and_then(Put::new(self.numbered_key(RECORDS, number)?, ledger::encode(&record)))
             .and_then(Put::new(self.numbered_key(VALUES, number)?, ledger::encode_values(values)));
+        // A release that has just become stable must not be recorded as pending. That happens only once, so readers
+        // cannot starve a publisher.
+        if let Some(kv) = snapshot.state_key(Track::Main)
+            && !snapshot.head.items.is_empty()
+            && snapshot.verdict(Track::Main).state != ReleaseState::Stable
+        {
+            txn = txn.when(Compare::create_revision(kv.key.clone(), Is::Equal, kv.create_revision));
+        }
         for op in ops {
             txn = txn.and_then(op);
         }
@@ -229,7 +240,8 @@ impl Config {
             // The record lists deletions and oversized values too, but no value is stored for them.
             part.retain(|_, value| value.as_ref().is_some_and(|value| value.len() <= OUTSIDE_BYTES_MAX));
 
-            let head = Head { release: number, ..snapshot.head.clone() };
+            // A fallback to an earlier release would silently undo these changes.
+            let head = Head { release: number, items: String::new(), stable: 0, ..snapshot.head.clone() };
             if !self.append(snapshot, head, number, record, &part, Vec::new()).await? {
                 return Ok(false);
             }
@@ -268,6 +280,35 @@ fn oldest_kept_release(head: &Head, number: i64, keep: Option<i64>) -> i64 {
 
     // A larger `keep` cannot bring back releases that have expired.
     oldest_wanted.max(head.oldest)
+}
+
+/// Completes the `head` of a new release, after which the namespace has these `items`. Returns the state keys to put or
+/// delete.
+///
+/// New values are pending. Unchanged ones keep their state, and those of the stable release are stable at once.
+fn new_states(
+    snapshot: &Snapshot,
+    head: &mut Head,
+    kind: ReleaseKind,
+    items: &Items,
+) -> Vec<(Track, Option<Bytes>)> {
+    let pending = || Bytes::from(ledger::encode(&Findings::default()));
+    let is_stable = snapshot.ledger.has_items(head.stable, items);
+    head.items = ledger::items_digest(items);
+    if is_stable {
+        head.stable = head.release;
+    }
+
+    let mut states = Vec::new();
+    if head.items != snapshot.head.items {
+        states.push((Track::Main, (!is_stable).then(pending)));
+    }
+    if kind == ReleaseKind::Rollout {
+        states.push((Track::Rollout, Some(pending())));
+    } else if head.rollout.is_none() {
+        states.push((Track::Rollout, None));
+    }
+    states
 }
 
 /// Returns a put, or a deletion for `None`.
@@ -457,8 +498,14 @@ impl Publish {
 
         let config = &self.config;
         let mut backoff = Backoff::default();
+        let mut expected = None;
         for _ in 0..ATTEMPTS_MAX {
             let mut snapshot = config.snapshot().await?;
+            if expected.take().is_some_and(|(revision, items)| {
+                snapshot.head_revision != revision || snapshot.items != items
+            }) {
+                break;
+            }
             let Some((plan, secrets)) = self.prepare(&snapshot).await? else {
                 return Ok((snapshot.revision, None));
             };
@@ -467,14 +514,12 @@ impl Publish {
                 if let Err(error) = config.delete_expired(&snapshot).await {
                     tracing::debug!(%error, "old releases remain until the next publication");
                 }
-                let newest = snapshot.ledger.0.pop_last();
-                let release = newest.map(|(number, record)| Release::of(number, record));
-                return Ok((snapshot.head_revision, release));
+                return Ok((snapshot.head_revision, Some(snapshot.release(snapshot.ledger.last()))));
             }
 
-            // Another attempt would promote or take back the work of another publisher.
+            // These actions must not promote or take back the work of another publisher.
             if matches!(self.action, Action::Rollback(None) | Action::Promote | Action::Abort) {
-                break;
+                expected = Some((snapshot.head_revision, snapshot.items));
             }
             runtime::within(&config.client.connections()?.handle, backoff.wait()).await;
         }
@@ -897,7 +942,7 @@ impl Publish {
         let oldest = oldest_kept_release(&snapshot.head, number, keep);
         let new_recipients = self.new_recipients().filter(|_| self.changes_recipients(snapshot));
         let recipients = new_recipients.map_or(snapshot.head.recipients.clone(), Recipients::fingerprint);
-        let mut head = Head { release: number, oldest, keep, rollout, recipients };
+        let mut head = Head { release: number, oldest, keep, rollout, recipients, ..snapshot.head.clone() };
 
         let mut ops = Vec::new();
         match &mut head.rollout {
@@ -916,6 +961,11 @@ impl Publish {
                 }
             }
         }
+        let main_items = if kind == ReleaseKind::Rollout { &snapshot.items } else { &items };
+        let states = new_states(snapshot, &mut head, kind, main_items);
+        for (track, value) in &states {
+            ops.push(put_or_delete(config.own_key(track.key_name())?, value.clone()));
+        }
         if let Some(schema) = &self.schema {
             ops.push(put_or_delete(config.own_key(SCHEMA)?, schema.clone()));
         }
@@ -929,12 +979,10 @@ impl Publish {
             (None, Some(new)) => format!("recipients {}", new.fingerprint().unwrap_or_default()),
             (None, None) => self.rollout().as_ref().map(Rollout::describe).unwrap_or_default(),
         };
-        // Readers decide by the age of a release whether they may fall back to its predecessor.
         let time_ms = config.client.checked_now_ms(config.own_key(SCHEMA)?.as_ref()).await?;
         let record = Record {
             kind,
             target,
-            rollout: head.rollout.clone().filter(|_| kind == ReleaseKind::Rollout),
             time_ms: Some(time_ms),
             author: self.stated_author()?,
             message: self.options.message.clone(),
@@ -943,7 +991,14 @@ impl Publish {
             secrets,
             ..Record::default()
         };
-        config.append(snapshot, head, number, record, &changes, ops).await
+        if !config.append(snapshot, head, number, record, &changes, ops).await? {
+            return Ok(false);
+        }
+
+        for (track, value) in states {
+            snapshot.states[track as usize] = value.map(|value| KeyValue { value, ..KeyValue::default() });
+        }
+        Ok(true)
     }
 
     /// Returns the author for the record: the client's option, or else one from the login and the environment.

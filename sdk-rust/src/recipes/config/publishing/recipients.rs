@@ -14,8 +14,9 @@ use crate::recipes::config::secrets::cipher::Recipients;
 impl Config {
     /// Sets the file with the private age keys that decrypt secrets; `FOLKMOOT_AGE_KEY_FILE` by default.
     ///
-    /// Readers need it. A publisher needs it only to change the [recipients](crate::recipes::config::Publish::recipients), to roll back
-    /// across such a change, and to find that a supplied secret is unchanged.
+    /// Readers need it. A publisher needs it only to change the
+    /// [recipients](crate::recipes::config::Publish::recipients), to roll back across such a change, and to find that a
+    /// supplied secret is unchanged.
     pub fn age_key_file(mut self, file: impl Into<PathBuf>) -> Self {
         self.keys.file = Some(file.into());
         self
@@ -69,7 +70,8 @@ impl Config {
             .map_err(|_| self.refusal("stored recipients are damaged, set them with `config recipients set`"))
     }
 
-    /// Returns the recipients to encrypt to: the `new` ones, or else the stored ones. Fails if they differ from the pin.
+    /// Returns the recipients to encrypt to: the `new` ones, or else the stored ones. Fails if they differ from the
+    /// pin.
     pub(super) fn trusted_recipients(
         &self,
         snapshot: &Snapshot,

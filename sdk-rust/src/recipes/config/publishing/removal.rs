@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use crate::error::{Error, ErrorKind, Result};
 use crate::kv::{Compare, Delete, Get, Is, Keys, Put, Txn};
 use crate::recipes::config::namespace::{
-    Config, HEAD, READERS, RECIPIENTS, RECORDS, SCHEMA, STAGED, VALUES, items_prefix, live_keys,
+    Config, HEAD, READERS, RECIPIENTS, RECORDS, ROLLOUT_STATE, SCHEMA, STAGED, STATE, VALUES, items_prefix,
+    live_keys,
 };
 use crate::recipes::config::releases::history::Snapshot;
 use crate::recipes::config::releases::ledger::{self, Head};
@@ -42,13 +43,13 @@ impl Eviction {
     }
 
     /// Like [`Self::before`], but may also delete the values of later releases, unless one of these needs them:
-    /// the current release, a rollout in progress, the newest release, or `target`.
+    /// the current release, the stable one, a rollout in progress, the newest release, or `target`.
     pub fn around(snapshot: &Snapshot, target: i64) -> Self {
         let Snapshot { ledger, head, .. } = snapshot;
         let rollout = head.rollout.as_ref().map_or(0, |rollout| rollout.release);
         // An item of one release may have its value stored in an earlier release, which must then stay.
         let mut needed = BTreeSet::new();
-        for release in [head.release, rollout, ledger.last(), target] {
+        for release in [head.release, head.stable, rollout, ledger.last(), target] {
             needed.extend(ledger.manifest(release).into_values().map(|(_, stored_in)| stored_in));
         }
 
@@ -115,7 +116,7 @@ impl Config {
         }
 
         // Other tools may keep keys below the same prefix. The keys of readers end with their leases.
-        for name in [HEAD, STAGED, SCHEMA, RECIPIENTS] {
+        for name in [HEAD, STAGED, STATE, ROLLOUT_STATE, SCHEMA, RECIPIENTS] {
             txn = txn.and_then(Delete::new(self.own_key(name)?));
         }
         for prefix in [items_prefix(&self.namespace), self.own_key(RECORDS)?, self.own_key(VALUES)?] {
@@ -131,7 +132,7 @@ impl Config {
 
     /// Deletes the records and values that no kept release needs.
     pub(super) async fn delete_expired(&self, snapshot: &Snapshot) -> Result<()> {
-        let expired = snapshot.ledger.expired(snapshot.head.oldest);
+        let expired = snapshot.ledger.expired(snapshot.head.oldest, snapshot.head.stable);
         self.delete_releases(snapshot, &expired, &[RECORDS, VALUES]).await
     }
 
@@ -140,7 +141,8 @@ impl Config {
     async fn expire_before(&self, snapshot: &mut Snapshot, oldest: i64) -> Result<()> {
         // The quota is full, and the new head may be a digit longer, so delete the values first. A missing value only
         // fails a read of its release. A missing record would falsify later ones, so records go after the head's put.
-        self.delete_releases(snapshot, &snapshot.ledger.expired(oldest), &[VALUES]).await?;
+        self.delete_releases(snapshot, &snapshot.ledger.expired(oldest, snapshot.head.stable), &[VALUES])
+            .await?;
 
         let head = Head { oldest, ..snapshot.head.clone() };
         let put = Put::new(self.own_key(HEAD)?, ledger::encode(&head));

@@ -6,14 +6,14 @@ use bytes::Bytes;
 
 use crate::kv::KeyValue;
 use crate::recipes::config::releases::readers::{NAMES_MAX, ReaderState, ReaderStatus, sorted};
-use crate::recipes::config::releases::report::TrialKind;
+use crate::recipes::config::releases::report::CheckKind;
 
 /// The number of readers in each state, during a [`Wait`](crate::recipes::config::Wait).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct WaitProgress {
     /// Readers that run the release.
     pub current: usize,
-    /// Readers that have not responded yet, also those that wait for their turn.
+    /// Readers that have not responded yet, also those that wait for their slot.
     pub lagging: usize,
     /// Readers that have rejected the release.
     pub rejected: usize,
@@ -30,7 +30,7 @@ impl WaitProgress {
 struct Response {
     /// The last report.
     reader: ReaderStatus,
-    trial: Option<TrialKind>,
+    check: Option<CheckKind>,
     create_revision: i64,
     mod_revision: i64,
     has_ended: bool,
@@ -39,8 +39,9 @@ struct Response {
 impl Response {
     /// Returns whether this process, which has not responded yet, starts with values that `predecessor` has confirmed.
     fn continues(&self, predecessor: &Self) -> bool {
-        // Without a cache, a process cannot show that its values have passed a trial, so its start counts as a turn.
-        let has_newest_values = matches!(self.trial, Some(TrialKind::RepeatsNewest | TrialKind::Turn));
+        // Without a cache, a process cannot show that its values have passed a health check period, so its start counts
+        // as a change.
+        let has_newest_values = matches!(self.check, Some(CheckKind::RepeatsNewest | CheckKind::Change));
         let has_started_later = predecessor.mod_revision < self.create_revision;
         self.reader.state == ReaderState::Lagging && has_newest_values && has_started_later
     }
@@ -65,14 +66,15 @@ impl Responses {
         Self { revision, reports: BTreeMap::new() }
     }
 
-    /// Records the latest report of a user, which is stored in `kv`. `trial` is `None` unless the reader is on trial.
-    pub fn put(&mut self, kv: &KeyValue, reader: ReaderStatus, trial: Option<TrialKind>) {
+    /// Records the latest report of a user, which is stored in `kv`. `check` is `None` unless the reader
+    /// is being checked.
+    pub fn put(&mut self, kv: &KeyValue, reader: ReaderStatus, check: Option<CheckKind>) {
         let users = self.reports.entry(kv.key.clone()).or_default();
         // The same reader, from before the store recorded its user.
         users.remove("");
 
         let KeyValue { create_revision, mod_revision, .. } = *kv;
-        let response = Response { reader, trial, create_revision, mod_revision, has_ended: false };
+        let response = Response { reader, check, create_revision, mod_revision, has_ended: false };
         users.insert(response.reader.user.clone(), response);
     }
 
@@ -208,27 +210,27 @@ mod tests {
     #[test]
     fn cf_20_a_confirmation_holds_only_for_one_later_start_with_the_same_values() {
         const CONFIRMED_AT: i64 = RELEASED_AT + 10;
-        let is_success = |successors: &[(&str, i64, TrialKind)]| {
+        let is_success = |successors: &[(&str, i64, CheckKind)]| {
             let mut responses = Responses::new(RELEASED_AT);
             let confirmation = KeyValue { mod_revision: CONFIRMED_AT, ..stored("first", 1) };
             responses.put(&confirmation, reader("web", "", ReaderState::Current), None);
             responses.end(&confirmation.key);
 
-            for &(id, created, trial) in successors {
+            for &(id, created, check) in successors {
                 let kv = stored(&created.to_string(), created);
-                responses.put(&kv, reader(id, "", ReaderState::Lagging), Some(trial));
+                responses.put(&kv, reader(id, "", ReaderState::Lagging), Some(check));
             }
             responses.progress().is_success(1)
         };
 
-        let successor = ("web", CONFIRMED_AT + 1, TrialKind::RepeatsNewest);
+        let successor = ("web", CONFIRMED_AT + 1, CheckKind::RepeatsNewest);
         assert!(is_success(&[successor]));
-        assert!(!is_success(&[successor, ("web", CONFIRMED_AT + 2, TrialKind::RepeatsNewest)]));
-        assert!(!is_success(&[("other", CONFIRMED_AT + 1, TrialKind::RepeatsNewest)]));
-        assert!(!is_success(&[("web", CONFIRMED_AT - 1, TrialKind::RepeatsNewest)]));
-        assert!(!is_success(&[("web", CONFIRMED_AT + 1, TrialKind::RepeatsEarlier)]));
-        assert!(!is_success(&[("web", CONFIRMED_AT + 1, TrialKind::Claim)]));
-        assert!(is_success(&[("web", CONFIRMED_AT + 1, TrialKind::Turn)]));
+        assert!(!is_success(&[successor, ("web", CONFIRMED_AT + 2, CheckKind::RepeatsNewest)]));
+        assert!(!is_success(&[("other", CONFIRMED_AT + 1, CheckKind::RepeatsNewest)]));
+        assert!(!is_success(&[("web", CONFIRMED_AT - 1, CheckKind::RepeatsNewest)]));
+        assert!(!is_success(&[("web", CONFIRMED_AT + 1, CheckKind::RepeatsEarlier)]));
+        assert!(!is_success(&[("web", CONFIRMED_AT + 1, CheckKind::Claim)]));
+        assert!(is_success(&[("web", CONFIRMED_AT + 1, CheckKind::Change)]));
     }
 
     #[test]

@@ -12,18 +12,20 @@ use tokio::time::{Instant, sleep};
 use super::responses::{Responses, WaitProgress, names};
 use crate::backoff::Backoff;
 use crate::error::{Error, ErrorKind, Result};
-use crate::kv::{KeyValue, Keys};
+use crate::kv::{Compare, Delete, Is, KeyValue, Keys, Txn};
 use crate::pages::too_large;
 use crate::recipes::config::formats::limits::record_bytes;
 use crate::recipes::config::namespace::{Config, HEAD, READERS};
-use crate::recipes::config::releases::ledger::{self, Head, Rollout};
+use crate::recipes::config::releases::ledger::{self, Head, Rollout, Verdict};
 use crate::recipes::config::releases::readers::{ReaderState, ReaderStatus};
-use crate::recipes::config::releases::report::{Phase, Report, Reports, TurnTerms};
+use crate::recipes::config::releases::report::{BatchTerms, Phase, Report, Reports};
+use crate::recipes::config::releases::states::Track;
 use crate::recipes::config::releases::writer::LOOKUPS_AT_ONCE;
+use crate::recipes::config::rules::ReleaseState;
 use crate::view::{PrefixView, ViewEvent};
 use crate::{runtime, scan};
 
-/// Time for the next confirmation in a wait without a timeout, in addition to the turns.
+/// Time for the next confirmation in a wait without a timeout, in addition to the batches.
 const PATIENCE: Duration = Duration::from_secs(30);
 /// Time for further reports after the first rejection. A reader that lags must not delay the rollback.
 const AFTER_REJECTION: Duration = Duration::from_millis(500);
@@ -75,7 +77,8 @@ impl Config {
 }
 
 impl Wait {
-    /// Limits the whole wait. By default, each confirmation may take 30 s, plus two turns if readers restart in turn.
+    /// Limits the whole wait. By default, each confirmation may take 30 s, plus two batches if readers restart in
+    /// batches.
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = Some(timeout);
         self
@@ -127,9 +130,10 @@ impl Wait {
         let is_newest_release = last_put <= self.revision;
         // `conclude` reports a release that is superseded, whether before or during the wait.
         if is_newest_release {
+            let head = evidence.head.clone();
             tokio::select! {
                 result = self.collect(&mut evidence, began) => result?,
-                () = self.until_changed(last_put) => {}
+                () = self.until_changed_or_failed(last_put, head.as_ref()) => {}
             }
         }
 
@@ -169,6 +173,20 @@ impl Wait {
             let text = format!("readers rejected the release, and {}", self.handle_rejection().await);
             return failure(ErrorKind::Rejected, &text);
         }
+        // The reader that has failed the release may be gone, but new processes would still avoid it.
+        let (verdict, written_at) = match self.read_state(evidence.head.as_ref()).await {
+            Err(error) if progress.is_success(self.min_readers) => return Err(error),
+            state => state.unwrap_or_default(),
+        };
+        if let Verdict { state: ReleaseState::Failed, failure: Some(stored) } = &verdict {
+            let text = format!(
+                "the release has failed, and {}; if the cause is fixed, run config retry reader={:?} reason={:?}",
+                self.handle_rejection().await,
+                stored.reader,
+                stored.reason
+            );
+            return failure(ErrorKind::Rejected, &text);
+        }
         // A skipped report could be a rejection.
         if evidence.view.is_partial() || evidence.is_full() {
             return Err(too_large(self.config.own_key(READERS)?.as_bytes(), evidence.bytes_max));
@@ -191,7 +209,34 @@ impl Wait {
             );
             return failure(ErrorKind::FailedPrecondition, &text);
         }
+
+        // The readers do this too, but the caller's next release might come first.
+        if let Some((head, head_revision)) = &evidence.head
+            && verdict.state == ReleaseState::Pending
+            && progress.current > 0
+            && let Err(error) = self.mark_stable(head, *head_revision, written_at).await
+        {
+            tracing::debug!(%error, "release is left for its readers to mark as stable");
+        }
         Ok(readers)
+    }
+
+    /// Returns the state of the release, and the mod revision of its state key. A plain put has no `head`.
+    async fn read_state(&self, head: Option<&(Head, i64)>) -> Result<(Verdict, i64)> {
+        let Some((head, head_revision)) = head else { return Ok(Default::default()) };
+        let track = Track::newest(head);
+        let response = self.config.client.get(self.config.own_key(track.key_name())?).await?;
+        let kv = response.first();
+        Ok((track.verdict(head, *head_revision, kv), kv.map_or(0, |kv| kv.mod_revision)))
+    }
+
+    async fn mark_stable(&self, head: &Head, head_revision: i64, written_at: i64) -> Result<()> {
+        let key = self.config.own_key(Track::newest(head).key_name())?;
+        let txn = Txn::new()
+            .when(Compare::mod_revision(self.config.own_key(HEAD)?, Is::Equal, head_revision))
+            .when(Compare::mod_revision(key.clone(), Is::Equal, written_at))
+            .and_then(Delete::new(key));
+        self.config.client.commit(txn).await.map(drop)
     }
 
     /// Rolls back if the caller has requested it, and describes the outcome.
@@ -209,12 +254,15 @@ impl Wait {
         }
     }
 
-    /// Waits until the namespace's last put is no longer at the revision `last_put`. A failed read is repeated.
-    async fn until_changed(&self, last_put: i64) {
+    /// Waits until the namespace's last put is no longer at the revision `last_put`, or the release has failed.
+    async fn until_changed_or_failed(&self, last_put: i64, head: Option<&(Head, i64)>) {
         loop {
             sleep(CHECK_INTERVAL).await;
             if self.config.last_put().await.is_ok_and(|now| now != last_put) {
                 return;
+            }
+            if self.read_state(head).await.is_ok_and(|(verdict, _)| verdict.state == ReleaseState::Failed) {
+                return sleep(AFTER_REJECTION).await;
             }
         }
     }
@@ -230,7 +278,7 @@ impl Wait {
                 return Ok(());
             }
 
-            let left = timer.left(began.elapsed(), progress, evidence.turn);
+            let left = timer.left(began.elapsed(), progress, evidence.batch);
             if left.is_zero() {
                 return Ok(());
             }
@@ -260,8 +308,8 @@ impl Timer {
     }
 
     /// Records the progress at `now`, and returns the time left to wait. Without a timeout, each confirmation may take
-    /// [`PATIENCE`] plus `turn`.
-    fn left(&mut self, now: Duration, progress: WaitProgress, turn: Duration) -> Duration {
+    /// [`PATIENCE`] plus `batch`.
+    fn left(&mut self, now: Duration, progress: WaitProgress, batch: Duration) -> Duration {
         if progress.current > self.current_max {
             self.current_max = progress.current;
             self.confirmed_at = now;
@@ -270,7 +318,7 @@ impl Timer {
         self.rejected_at = (progress.rejected > 0).then(|| self.rejected_at.unwrap_or(now));
         self.quiet_since = (progress.lagging == 0).then(|| self.quiet_since.unwrap_or(now));
 
-        let mut end = self.timeout.unwrap_or(self.confirmed_at + PATIENCE + turn);
+        let mut end = self.timeout.unwrap_or(self.confirmed_at + PATIENCE + batch);
         if let Some(rejected_at) = self.rejected_at {
             end = end.min(rejected_at + AFTER_REJECTION);
         }
@@ -287,10 +335,12 @@ struct Evidence<'a> {
     view: PrefixView,
     /// The revision to which the readers must respond.
     last_put: i64,
+    /// The head with its revision, unless a plain put has followed it.
+    head: Option<(Head, i64)>,
     rollout: Option<Rollout>,
     responses: Responses,
-    /// The longest time that a reader needs for its turn, and for the end of the turn before it.
-    turn: Duration,
+    /// The longest time that a reader needs for its batch, and for the end of the batch before it.
+    batch: Duration,
     /// The reasons of readers that have not tried the release, because another one had rejected it.
     relayed: BTreeSet<String>,
     /// Size of the received reports. A response outlasts its key, so the limit of the view does not bound them.
@@ -316,14 +366,16 @@ impl<'a> Evidence<'a> {
 
         let last_put = config.last_put().await?;
         let head = client.get(config.own_key(HEAD)?).await?;
+        let head_revision = head.first().map(|kv| kv.mod_revision).filter(|revision| *revision == last_put);
         let head = head.first().map(ledger::decode::<Head>).transpose()?;
         let mut evidence = Self {
             config,
             view,
             last_put,
+            head: head.clone().zip(head_revision),
             rollout: head.and_then(|head| head.rollout),
             responses: Responses::new(revision),
-            turn: Duration::ZERO,
+            batch: Duration::ZERO,
             relayed: BTreeSet::new(),
             bytes: 0,
             bytes_max: client.view_bytes_max()?,
@@ -356,12 +408,12 @@ impl<'a> Evidence<'a> {
             }
 
             let report: Report = ledger::decode(kv)?;
-            let turn = report.turns.map_or(Duration::ZERO, TurnTerms::limit_with_return);
-            self.turn = self.turn.max(turn);
+            let batch = report.restart.map_or(Duration::ZERO, BatchTerms::limit_with_return);
+            self.batch = self.batch.max(batch);
             if report.phase == Phase::Stopped && reader.state == ReaderState::Rejected {
                 self.relayed.insert(reader.reason.clone());
             }
-            self.responses.put(kv, reader, report.trial_kind());
+            self.responses.put(kv, reader, report.check_kind());
         }
         Ok(())
     }
@@ -412,11 +464,11 @@ fn ready_changes(view: &mut PrefixView, first: ViewEvent) -> Result<(Vec<KeyValu
 mod tests {
     use super::*;
 
-    const TURN: Duration = Duration::from_secs(120);
+    const BATCH: Duration = Duration::from_secs(120);
 
     fn seconds_left(timer: &mut Timer, now_seconds: u64, current: usize, lagging: usize) -> u64 {
         let progress = WaitProgress { current, lagging, ..WaitProgress::default() };
-        timer.left(Duration::from_secs(now_seconds), progress, TURN).as_secs()
+        timer.left(Duration::from_secs(now_seconds), progress, BATCH).as_secs()
     }
 
     #[test]

@@ -1,11 +1,12 @@
 //! Reads the releases of a namespace.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use serde::Serialize;
 
-use super::ledger::{self, Head, Ledger, Manifest, Record, ReleaseKind};
+use super::ledger::{self, Head, Ledger, Manifest, Record, ReleaseKind, Verdict};
+use super::states::Track;
 use super::writer::{Writer, writers};
 use crate::error::{Error, ErrorKind, Result};
 use crate::kv::{Get, KeyValue, Txn};
@@ -15,6 +16,7 @@ use crate::recipes::config::formats::tree::{Changes, Items};
 use crate::recipes::config::namespace::{
     Config, HEAD, RECIPIENTS, RECORDS, SCHEMA, STAGED, VALUES, is_plain, items_of, items_prefix,
 };
+use crate::recipes::config::rules::{self, ReleaseState};
 use crate::recipes::config::secrets::encryption;
 use crate::recipes::config::secrets::masking::{ItemChange, Secrets};
 use crate::table::ENTRY_BYTES;
@@ -44,6 +46,12 @@ pub struct Release {
     pub paths: Vec<String>,
     /// Revision of the store that contains the release.
     pub revision: i64,
+    /// What the readers have found out about it.
+    pub state: ReleaseState,
+    /// Id of the reader that has rejected it; else empty.
+    pub rejected_by: String,
+    /// That reader's reason.
+    pub reason: String,
 }
 
 impl Release {
@@ -59,6 +67,9 @@ impl Release {
             message,
             paths: changes.into_keys().collect(),
             revision,
+            state: ReleaseState::Pending,
+            rejected_by: String::new(),
+            reason: String::new(),
         }
     }
 
@@ -74,6 +85,8 @@ pub(crate) struct Snapshot {
     pub head: Head,
     /// Mod revision of the head; 0 if there is none.
     pub head_revision: i64,
+    /// The state key of each [`Track`].
+    pub states: [Option<KeyValue>; 2],
     pub items: Items,
     /// Revision of the last put of an item, or of the last publication that changed one.
     pub changed_revision: i64,
@@ -88,6 +101,40 @@ pub(crate) struct Snapshot {
 }
 
 impl Snapshot {
+    pub fn state_key(&self, track: Track) -> Option<&KeyValue> {
+        self.states[track as usize].as_ref()
+    }
+
+    pub fn verdict(&self, track: Track) -> Verdict {
+        track.verdict(&self.head, self.head_revision, self.state_key(track))
+    }
+
+    /// Returns the states of the releases in use, by number.
+    pub fn verdicts(&self) -> BTreeMap<i64, Verdict> {
+        let verdict = |track: Track| Some((track.release(&self.head)?, self.verdict(track)));
+        Track::ALL.into_iter().filter_map(verdict).collect()
+    }
+
+    /// Returns a release of the ledger, with its state.
+    pub fn release(&self, number: i64) -> Release {
+        let recorded =
+            || self.ledger.0.values().rev().find_map(|record| record.verdicts.get(&number)).cloned();
+        let Verdict { state, failure } =
+            self.verdicts().remove(&number).or_else(recorded).unwrap_or_default();
+        let failure = failure.unwrap_or_default();
+        Release {
+            // The stable release can outlast the record that has its verdict.
+            state: if number == self.head.stable { ReleaseState::Stable } else { state },
+            rejected_by: failure.reader,
+            reason: failure.reason,
+            ..Release::of(number, self.ledger.0[&number].clone())
+        }
+    }
+
+    fn is_kept(&self, number: i64) -> bool {
+        number >= self.head.oldest || (number > 0 && number == self.head.stable)
+    }
+
     /// Returns the items of a release. Release 0 is the empty namespace.
     pub fn manifest(&self, number: i64) -> Result<Manifest<'_>> {
         // A partial record is continued by the next one, so its state never existed.
@@ -95,7 +142,7 @@ impl Snapshot {
             Some(record) => !record.is_partial,
             None => number == 0,
         };
-        if number < self.head.oldest || !is_whole {
+        if !self.is_kept(number) || !is_whole {
             let newest = self.ledger.last();
             let oldest = self.head.oldest.max(1).min(newest);
             let text = "release does not exist or is no longer kept";
@@ -123,7 +170,7 @@ impl Snapshot {
             encrypted
                 .extend(encryption::ciphertexts(path, Some(value)).into_keys().map(|place| place.pointer));
         }
-        let records = self.ledger.0.range(self.head.oldest..);
+        let records = self.ledger.0.iter().filter(|(number, _)| self.is_kept(**number));
         records.flat_map(|(_, record)| record.secrets.iter().cloned()).chain(encrypted)
     }
 }
@@ -191,14 +238,14 @@ impl Config {
     /// Returns the first `count` releases of [`Config::history`]. The author of each costs a request.
     #[doc(hidden)]
     pub async fn newest_releases(&self, count: usize) -> Result<Vec<Release>> {
-        let Snapshot { ledger, head, outside, .. } = self.snapshot().await?;
-        let records = ledger.0.range(head.oldest..).rev().take(count);
-        let mut releases: Vec<_> =
-            records.map(|(number, record)| Release::of(*number, record.clone())).collect();
+        let snapshot = self.snapshot().await?;
+        let Snapshot { ledger, outside, .. } = &snapshot;
+        let numbers = ledger.0.keys().rev().filter(|number| snapshot.is_kept(**number)).take(count);
+        let mut releases: Vec<_> = numbers.map(|number| snapshot.release(*number)).collect();
 
         // The newest changes from outside have no record yet. Their authors already come from the store.
         let unrecorded = usize::from(!outside.is_empty()).min(releases.len());
-        self.verify_authors(&mut releases[unrecorded..], &ledger).await?;
+        self.verify_authors(&mut releases[unrecorded..], ledger).await?;
         Ok(releases)
     }
 
@@ -266,7 +313,7 @@ impl Config {
         let is_abort = snapshot.ledger.has_kind(after, ReleaseKind::Abort);
         // By default, compare with the items of all readers, not those of a rollout. Only an abort replaces the latter.
         let old = match before {
-            None if !is_abort && previous >= snapshot.head.oldest => snapshot.ledger.stable(previous),
+            None if !is_abort && previous >= snapshot.head.oldest => snapshot.ledger.items_after(previous),
             before => snapshot.manifest(before.unwrap_or(previous))?,
         };
 
@@ -326,9 +373,11 @@ impl Config {
             .and_then(Get::new(self.own_key(SCHEMA)?))
             .and_then(Get::new(self.own_key(RECIPIENTS)?))
             .and_then(Get::prefix(items_prefix(&self.namespace)))
-            .and_then(Get::prefix(&records));
+            .and_then(Get::prefix(&records))
+            .and_then(Get::new(self.own_key(Track::Main.key_name())?))
+            .and_then(Get::new(self.own_key(Track::Rollout.key_name())?));
         let response = self.client.bounded(self.own_key("")?.as_bytes(), self.client.commit(reads)).await?;
-        let [head, staged, schema, recipients, item_kvs, record_kvs]: [&[KeyValue]; 6] =
+        let [head, staged, schema, recipients, item_kvs, record_kvs, state, rollout_state]: [&[KeyValue]; 8] =
             std::array::from_fn(|index| response.get(index).map_or(&[][..], |read| &read.kvs));
 
         let bytes_max = self.client.view_bytes_max()?;
@@ -355,6 +404,9 @@ impl Config {
             None => Head::default(),
         };
         head.oldest = oldest_complete_release(&ledger, &head);
+        // Each new head starts from this one, and so records what the readers have decided.
+        let main = Track::Main.verdict(&head, head_revision, state.first());
+        head.stable = rules::stable_release(head.stable, head.release, main.state);
 
         let revision = response.header.revision;
         let items = items_of(&self.namespace, item_kvs);
@@ -373,6 +425,7 @@ impl Config {
             revision,
             head,
             head_revision,
+            states: [state, rollout_state].map(|kvs| kvs.first().cloned()),
             items,
             changed_revision,
             staged,

@@ -15,6 +15,7 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::kv::KeyValue;
 use crate::recipes::config::formats::tree::{Changes, Items};
 use crate::recipes::config::hash::sha256_hex;
+use crate::recipes::config::rules::ReleaseState;
 
 /// Length of the digest of a value, in hexadecimal digits.
 const DIGEST_CHARS: usize = 32;
@@ -27,6 +28,15 @@ pub(crate) type Manifest<'a> = BTreeMap<&'a str, (&'a str, i64)>;
 pub(crate) struct Head {
     /// The release that `items/` holds.
     pub release: i64,
+    /// Digest of its items, which reveals a plain put; empty for a change from outside.
+    #[serde(default)]
+    pub items: String,
+    /// The stable release when the head was written; 0 for none. A state key can only replace it by `release`.
+    #[serde(default)]
+    pub stable: i64,
+    /// Counts the retries, each of which makes the readers forget their rejections.
+    #[serde(default)]
+    pub retries: i64,
     /// Oldest release whose state is complete.
     pub oldest: i64,
     /// Number of releases to keep, if a publication has set it.
@@ -91,15 +101,35 @@ pub enum ReleaseKind {
     Outside,
 }
 
+/// A reader's rejection, as the store keeps it.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Failure {
+    pub reader: String,
+    pub reason: String,
+    /// Names the rejected configuration, as in a report. This also stops changes that have no state, such as a plain
+    /// put.
+    pub version: String,
+}
+
+/// The state of a release, with its reason.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Verdict {
+    pub state: ReleaseState,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub failure: Option<Failure>,
+}
+
 /// Content of a key `releases/<number>`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Record {
     pub kind: ReleaseKind,
     pub target: String,
-    /// The readers of a release of the kind [`ReleaseKind::Rollout`].
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub rollout: Option<Rollout>,
+    /// The states of the releases that were in use until this one. Their own records are never rewritten for that,
+    /// because the writer of a record is its author.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub verdicts: BTreeMap<i64, Verdict>,
     pub time_ms: Option<i64>,
     pub author: String,
     pub message: String,
@@ -137,7 +167,7 @@ impl Ledger {
     }
 
     /// Returns the content of `items/` after a release.
-    pub fn stable(&self, number: i64) -> Manifest<'_> {
+    pub fn items_after(&self, number: i64) -> Manifest<'_> {
         fold(self.0.range(..=number).filter(|(_, record)| record.kind != ReleaseKind::Rollout))
     }
 
@@ -156,7 +186,7 @@ impl Ledger {
 
     /// Returns the changes of `items` that no release has recorded.
     pub fn unrecorded(&self, items: &Items) -> Changes {
-        let known = self.stable(self.last());
+        let known = self.items_after(self.last());
         let mut changes = Changes::new();
         for path in known.keys().filter(|path| !items.contains_key(**path)) {
             changes.insert((*path).to_owned(), None);
@@ -174,12 +204,12 @@ impl Ledger {
     /// Returns the newest release from `oldest` on whose items differ from the current ones, and are not empty.
     pub fn previous(&self, oldest: i64) -> Option<i64> {
         let digests = |number| {
-            self.stable(number).into_iter().map(|(path, (digest, _))| (path, digest)).collect::<Vec<_>>()
+            self.items_after(number).into_iter().map(|(path, (digest, _))| (path, digest)).collect::<Vec<_>>()
         };
         let current = digests(self.last());
 
         for (&number, record) in self.0.range(oldest..).rev() {
-            // A rollout does not change the stable items, and the state after a partial record never existed.
+            // A rollout does not change the items, and the state after a partial record never existed.
             if record.kind == ReleaseKind::Rollout || record.is_partial {
                 continue;
             }
@@ -191,37 +221,47 @@ impl Ledger {
         None
     }
 
-    /// Returns the releases that no state from `oldest` on needs. They may be deleted in this order, in any steps.
-    pub fn expired(&self, oldest: i64) -> Vec<i64> {
-        // A release is needed if it stores the value of an item that exists at `oldest`.
-        let state = self.stable(oldest);
-        let needed: BTreeSet<_> = state.values().map(|(_, number)| number).collect();
+    /// Returns the releases that neither `stable` nor any from `oldest` on needs. They may be deleted in this order, in
+    /// any steps.
+    pub fn expired(&self, oldest: i64, stable: i64) -> Vec<i64> {
+        let at_stable = self.items_after(stable.min(oldest));
+        let at_oldest = self.items_after(oldest);
+        let mut needed: BTreeSet<_> =
+            at_stable.values().chain(at_oldest.values()).map(|(_, number)| *number).collect();
+        needed.insert(stable);
 
-        // A kept record may also set items that no longer exist at `oldest`. The record that removes such an item must
+        // A kept record may also set items that the next kept release lacks. The record that removes such an item must
         // stay too, or the item would return.
-        let mut removed_later = BTreeSet::new();
+        let mut kept_items = BTreeSet::new();
         let mut expired = Vec::new();
-        for (number, record) in self.0.range(..oldest) {
-            let removes_kept_item =
-                record.changes.iter().any(|(path, digest)| digest.is_none() && removed_later.contains(path));
-            let is_needed = removes_kept_item || needed.contains(number);
-            // A rollout is never part of a stable state.
+        for (&number, record) in self.0.range(..oldest) {
+            let next_kept = if number <= stable { &at_stable } else { &at_oldest };
+            let removes_kept_item = record.changes.iter().any(|(path, digest)| {
+                digest.is_none() && kept_items.contains(path) && !next_kept.contains_key(path.as_str())
+            });
+            let is_needed = removes_kept_item || needed.contains(&number);
+            // A rollout never changes the items.
             if record.kind == ReleaseKind::Rollout || !is_needed {
-                expired.push(*number);
+                expired.push(number);
                 continue;
             }
 
             for (path, digest) in &record.changes {
-                if state.contains_key(path.as_str()) {
-                    continue;
-                }
                 match digest {
-                    Some(_) => removed_later.insert(path),
-                    None => removed_later.remove(path),
+                    Some(_) => kept_items.insert(path),
+                    None => kept_items.remove(path),
                 };
             }
         }
         expired
+    }
+
+    /// Returns whether the release `number` is stored, and has just these items.
+    pub fn has_items(&self, number: i64, items: &Items) -> bool {
+        let recorded =
+            self.items_after(number).into_iter().map(|(path, (digest, _))| (path, digest.to_owned()));
+        self.0.contains_key(&number)
+            && recorded.eq(items.iter().map(|(path, value)| (path.as_str(), digest(value))))
     }
 }
 
@@ -242,6 +282,12 @@ fn fold<'a>(records: impl Iterator<Item = (&'a i64, &'a Record)>) -> Manifest<'a
 /// Returns the shortened SHA-256 hash by which a record names a value.
 pub(crate) fn digest(value: &[u8]) -> String {
     sha256_hex(value)[..DIGEST_CHARS].to_owned()
+}
+
+/// Returns one digest for all items.
+pub(crate) fn items_digest(items: &Items) -> String {
+    let digests: BTreeMap<_, _> = items.iter().map(|(path, value)| (path, digest(value))).collect();
+    digest(&encode(&digests))
 }
 
 pub(crate) fn digests(changes: &Changes) -> BTreeMap<String, Option<String>> {
@@ -314,11 +360,13 @@ mod tests {
         fn cf_14_each_kept_release_has_its_items_whatever_has_expired(
             steps in vec((btree_map("[a-e]", proptest::option::of("[xy]?"), 0..4), 0..5, 0..3usize), 1..80),
             keep in 1..6i64,
+            stable_every in 1..30i64,
         ) {
             let mut ledger = Ledger::default();
             let mut items = Items::new();
             let mut states = vec![Items::new()];
             let mut values = BTreeMap::new();
+            let mut stable = 0;
             for (number, (changes, kind, deletions)) in (1..).zip(steps) {
                 let changes: Changes = changes.into_iter().map(|(path, text)| (path, text.map(Bytes::from))).collect();
                 let next = changed(items.clone(), &changes);
@@ -329,10 +377,13 @@ mod tests {
                 items = if kind == ReleaseKind::Rollout { items } else { next.clone() };
                 states.push(next);
                 let oldest = (number + 1 - keep).max(1);
-                let expired = ledger.expired(oldest);
-                prop_assert!(ledger.0.len() - expired.len() <= keep as usize + 20);
+                if kind == ReleaseKind::Publish && number % stable_every == 0 {
+                    stable = number;
+                }
+                let expired = ledger.expired(oldest, stable);
+                prop_assert!(ledger.0.len() - expired.len() <= keep as usize + 40);
                 expired.iter().take(deletions).for_each(|number| drop(ledger.0.remove(number)));
-                for kept in oldest..=number {
+                for kept in (oldest..=number).chain([stable]) {
                     let value = |path: &str, at| decode_values(&values[&at]).unwrap()[path].clone().unwrap();
                     let read = ledger.manifest(kept).into_iter().map(|(path, (_, at))| (path.into(), value(path, at)));
                     prop_assert_eq!(&read.collect::<Items>(), &states[kept as usize]);

@@ -5,5 +5,6 @@ pub(super) mod history;
 pub(super) mod ledger;
 pub(super) mod readers;
 pub(super) mod report;
+pub(super) mod states;
 pub(crate) mod summary;
 pub(super) mod writer;

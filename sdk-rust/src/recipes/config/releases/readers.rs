@@ -10,8 +10,9 @@ use super::report::{Identity, Report, Reports};
 use super::writer::{Writer, writers};
 use crate::error::Result;
 use crate::kv::{Get, KeyValue, Keys};
-use crate::recipes::config::namespace::{Config, READERS, live_keys};
+use crate::recipes::config::namespace::{Config, READERS, is_state_key, live_keys};
 use crate::scan;
+use crate::table::Table;
 
 /// Number of ids that an error lists.
 pub(crate) const NAMES_MAX: usize = 20;
@@ -100,21 +101,20 @@ impl Config {
     /// # Cancel safety
     /// Dropping the future has no effect.
     pub async fn readers(&self) -> Result<Vec<ReaderStatus>> {
-        Ok(sorted(self.reports().await?.into_iter().map(|(_, reader)| reader)))
+        // Fails for a prefix of plain keys.
+        self.own_key(READERS)?;
+        let revision = self.last_put().await?;
+        let kvs: Vec<_> = self.report_table().await?.values().cloned().collect();
+        let readers = self.verified_reports(&kvs, revision).await?;
+        Ok(sorted(readers.into_iter().map(|(_, reader)| reader)))
     }
 
-    /// Returns the stored reports that count, with their status.
-    pub(crate) async fn reports(&self) -> Result<Vec<(KeyValue, ReaderStatus)>> {
+    /// Reads the stored reports, without checking them.
+    pub(crate) async fn report_table(&self) -> Result<Table> {
         let prefix = self.own_key(READERS)?;
-        let revision = self.last_put().await?;
         let reports = Arc::new(Reports { prefix_bytes: prefix.len() });
         let at_current_revision = 0;
-        let table =
-            scan::read(&self.client, &Keys::prefix(prefix), Some(reports), at_current_revision).await?;
-
-        let kvs: Vec<_> = table.values().cloned().collect();
-        let readers = self.verified_reports(&kvs, revision).await?;
-        Ok(readers.into_iter().map(|(kv, reader)| (kv.clone(), reader)).collect())
+        scan::read(&self.client, &Keys::prefix(prefix), Some(reports), at_current_revision).await
     }
 
     /// Returns the reports that count, with their keys and users, as responses to the configuration at `revision`.
@@ -152,7 +152,8 @@ impl Config {
     /// Returns the revision of the last put that readers receive; 0 if the namespace is empty.
     pub(crate) async fn last_put(&self) -> Result<i64> {
         let response = self.client.get_bounded(Get::new(live_keys(&self.namespace)).keys_only()).await?;
-        Ok(response.kvs.iter().map(|kv| kv.mod_revision).max().unwrap_or(0))
+        let changes = response.kvs.iter().filter(|kv| !is_state_key(&self.namespace, &kv.key));
+        Ok(changes.map(|kv| kv.mod_revision).max().unwrap_or(0))
     }
 }
 

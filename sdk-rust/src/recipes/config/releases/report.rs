@@ -12,7 +12,7 @@ use crate::kv::KeyValue;
 use crate::recipes::config::formats::limits::record_bytes;
 use crate::selection::{Selection, Verdict};
 
-/// Longest turn that a report can state.
+/// Longest restart that a report can state.
 pub(crate) const LIMIT_MAX: Duration = Duration::from_secs(3600);
 /// Publishers skip a larger report. The next two limits keep a reader below it, also with escapes.
 pub(crate) const REPORT_BYTES_MAX: usize = 20 << 10;
@@ -83,49 +83,20 @@ pub(crate) struct Report {
     pub rejection: Option<String>,
     #[serde(default)]
     pub phase: Phase,
-    /// Has a meaning only in the phase [`Phase::Trial`].
+    /// Has a meaning only in the phase [`Phase::Checking`].
     #[serde(default)]
-    pub trial: TrialKind,
-    /// `None` for a reader that takes no turns.
-    pub turns: Option<TurnTerms>,
+    pub check: CheckKind,
+    /// `None` for a reader that does not restart in batches.
+    pub restart: Option<BatchTerms>,
     /// Names the newest configuration among readers. Empty in a namespace that the reader only extends.
     #[serde(default)]
     pub version: String,
-    /// Whether the rejection stops the readers that wait for the same version.
-    #[serde(default)]
-    pub stops_release: bool,
-    /// `None` in a namespace that the reader only extends.
-    pub proven: Option<Proven>,
 }
 
 impl Report {
-    pub fn has_accepted(&self, version: &str) -> bool {
-        self.version == version && self.revision > 0 && self.rejection.is_none()
-    }
-
-    /// Returns `None` unless the reader is on trial.
-    pub fn trial_kind(&self) -> Option<TrialKind> {
-        (self.phase == Phase::Trial).then_some(self.trial)
-    }
-}
-
-/// Releases that have passed a trial together, also of the namespaces in which the reader may not report.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Proven {
-    /// Digest of the reader's namespaces.
-    pub namespaces: String,
-    pub releases: Vec<i64>,
-}
-
-impl Proven {
-    pub fn digest(namespaces: &[String]) -> String {
-        ledger::digest(&ledger::encode(&namespaces))
-    }
-
-    /// Returns one release for each namespace, if the reader has just these namespaces.
-    pub fn releases_of(self, namespaces: &[String]) -> Option<Vec<i64>> {
-        let fits = self.namespaces == Self::digest(namespaces) && self.releases.len() == namespaces.len();
-        fits.then_some(self.releases)
+    /// Returns `None` unless the reader is being checked.
+    pub fn check_kind(&self) -> Option<CheckKind> {
+        (self.phase == Phase::Checking).then_some(self.check)
     }
 }
 
@@ -136,38 +107,38 @@ pub(crate) enum Phase {
     /// The reader has accepted or rejected it.
     #[default]
     Settled,
-    /// The reader waits for its turn.
+    /// The reader waits for its slot.
     Waiting,
     /// The program starts or reloads. With a rejection, it returns to the earlier values.
-    Trial,
+    Checking,
     /// The reader does not try it, because another one has rejected it. The rejection names that reader.
     Stopped,
 }
 
-/// The occasion of a trial.
+/// The occasion of a health check period.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum TrialKind {
+pub(crate) enum CheckKind {
     /// The program tries values that are new to it, or returns from them.
     #[default]
-    Turn,
-    /// A new process claims a turn. It may still begin with an earlier configuration.
+    Change,
+    /// A new process claims a slot. It may still begin with an earlier configuration.
     Claim,
-    /// A routine start with the newest configuration, which has passed a trial before.
+    /// A routine start with the newest configuration, which has passed a health check period before.
     RepeatsNewest,
     /// A routine start with an earlier configuration.
     RepeatsEarlier,
 }
 
-/// The part of a reader's turns that a report states.
+/// The part of a rolling restart's options that a report states.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct TurnTerms {
+pub(crate) struct BatchTerms {
     pub percent: u8,
     pub limit_ms: u64,
 }
 
-impl TurnTerms {
-    /// Returns the longest time for a trial, and for the return to the old values after it.
+impl BatchTerms {
+    /// Returns the longest time for a health check period, and for the return to the old values after it.
     pub fn limit_with_return(self) -> Duration {
         self.limit() * 2
     }

@@ -2,12 +2,19 @@
 
 use super::ledger::{self, Head, Record, Rollout};
 use super::readers::{ReaderState, counting_report};
-use super::report::{Phase, REPORT_BYTES_MAX, Report, TrialKind};
+use super::report::{CheckKind, Phase, REPORT_BYTES_MAX, Report};
+use super::states::Track;
 use crate::error::Result;
 use crate::history::KeyChange;
 use crate::kv::{Get, GetResponse, KeyValue, Order, SortBy};
-use crate::recipes::config::namespace::{Config, HEAD, READERS, RECORDS, key_of, live_keys};
+use crate::recipes::config::namespace::{
+    Config, HEAD, READERS, RECORDS, ROLLOUT_STATE, STATE, is_state_key, key_of, live_keys,
+};
+use crate::recipes::config::rules::ReleaseState;
 use crate::recipes::state::{KeyAt, RecipeState, exactly, excerpt, key_bytes};
+
+/// Enough keys to find the last put behind the two state keys.
+const NEWEST_KEYS: i64 = 3;
 
 /// A reader that could not use the newest configuration.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -16,9 +23,9 @@ pub struct ReleaseFailure {
     pub reader: String,
     /// The release that it has received; 0 if the items were changed outside of a release.
     pub release: i64,
-    /// Its reason, from which it has removed the values; `None` if it died during its trial.
+    /// Its reason, from which it has removed the values; `None` if it died during its health check period.
     pub reason: Option<String>,
-    /// The last change of its report.
+    /// The last change of its report, or of the state key.
     pub report: KeyAt,
 }
 
@@ -37,7 +44,7 @@ pub struct ConfigState {
     pub lagging: usize,
     /// Whether a reader that receives the newest release runs it.
     pub is_accepted: bool,
-    /// The first rejection.
+    /// The stored failure of a release in use, or else the first rejection in a report.
     pub rejection: Option<ReleaseFailure>,
     /// The change since which a response is due for the longest time.
     pub lag_start: Option<KeyAt>,
@@ -85,11 +92,11 @@ impl ConfigState {
             return None;
         }
 
-        let tries_new_values = matches!(report.trial_kind(), Some(TrialKind::Turn | TrialKind::Claim));
+        let tries_new_values = matches!(report.check_kind(), Some(CheckKind::Change | CheckKind::Claim));
         let reason = match state {
             ReaderState::Current => return Some(Ok(())),
             ReaderState::Rejected if self.is_blamed(&report) => report.rejection.as_deref().map(excerpt),
-            // The reader has died during its trial, and left no reason.
+            // The reader has died during its health check period, and left no reason.
             ReaderState::Lagging if tries_new_values && deletion.stamp.is_expiry => None,
             _ => return None,
         };
@@ -126,6 +133,23 @@ impl ConfigState {
         ReleaseFailure { reader: excerpt(&report.identity.id), release, reason, report: KeyAt::modified(kv) }
     }
 
+    /// Adds the failure in a state key, which outlasts its reader.
+    fn add_failure(&mut self, track: Track, kv: &KeyValue) {
+        let verdict = track.verdict(&self.head, self.revision(), Some(kv));
+        if verdict.state == ReleaseState::Failed
+            && !self.is_changed_outside
+            && let Some(failure) = verdict.failure
+            && let Some(release) = track.release(&self.head)
+        {
+            self.rejection = Some(ReleaseFailure {
+                reader: excerpt(&failure.reader),
+                release,
+                reason: Some(excerpt(&failure.reason)),
+                report: KeyAt::modified(kv),
+            });
+        }
+    }
+
     fn add_reports(&mut self, namespace: &str, reports: &[KeyValue]) {
         // Readers without a lease have ended long ago, and their keys are copies.
         let mut reports: Vec<_> = reports.iter().filter(|kv| kv.lease != 0).collect();
@@ -152,7 +176,7 @@ impl ConfigState {
                     }
                     has_own_rejection |= is_own;
                 }
-                // A reader that waits for its turn is late only while no other reader makes progress.
+                // A reader that waits for its slot is late only while no other reader makes progress.
                 ReaderState::Lagging if report.phase == Phase::Waiting => {
                     self.add_lagging(last_report, &report)
                 }
@@ -181,14 +205,20 @@ impl RecipeState for ConfigState {
     fn reads(namespace: &str) -> Result<Vec<Get>> {
         Ok(vec![
             Get::new(key_of(namespace, HEAD)),
-            Get::new(live_keys(namespace)).keys_only().sort(SortBy::Mod, Order::Descending).limit(1),
+            Get::new(live_keys(namespace))
+                .keys_only()
+                .sort(SortBy::Mod, Order::Descending)
+                .limit(NEWEST_KEYS),
             Get::prefix(Self::reports_prefix(namespace)),
+            Get::new(key_of(namespace, STATE)),
+            Get::new(key_of(namespace, ROLLOUT_STATE)),
         ])
     }
 
     fn parse(namespace: &str, responses: &[&GetResponse]) -> Result<Self> {
-        let [head, newest, reports] = exactly(responses)?;
-        let mut state = Self { newest: newest.first().map(KeyAt::modified), ..Self::default() };
+        let [head, newest, reports, main, rollout] = exactly(responses)?;
+        let newest = newest.kvs.iter().find(|kv| !is_state_key(namespace, &kv.key));
+        let mut state = Self { newest: newest.map(KeyAt::modified), ..Self::default() };
 
         if let Some(kv) = head.first() {
             match ledger::decode::<Head>(kv) {
@@ -202,6 +232,11 @@ impl RecipeState for ConfigState {
         state.is_changed_outside = head.first().is_none_or(|kv| kv.mod_revision < state.revision());
 
         state.add_reports(namespace, &reports.kvs);
+        for (track, stored) in Track::ALL.into_iter().zip([main, rollout]) {
+            if let Some(kv) = stored.first() {
+                state.add_failure(track, kv);
+            }
+        }
         Ok(state)
     }
 
@@ -258,7 +293,8 @@ mod tests {
         let head = response(vec![stored(ledger::encode(&Head { release: 2, ..Head::default() }), PUBLISHED)]);
         let reports =
             response(reports.iter().map(|(report, at)| stored(ledger::encode(report), *at)).collect());
-        ConfigState::parse("shop", &[&head, &head, &reports]).unwrap()
+        let none = GetResponse::default();
+        ConfigState::parse("shop", &[&head, &head, &reports, &none, &none]).unwrap()
     }
 
     #[test]

@@ -8,12 +8,12 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use serde::de::DeserializeOwned;
 
+use super::batches::RollingRestart;
 use super::cache::Cache;
 use super::delivery::Delivery;
 use super::model::{Refusal, Validate};
 use super::reader::{ConfigWatch, Shared};
-use super::task::{Beginning, ConfigTask};
-use super::turns::Turns;
+use super::task::ConfigTask;
 use crate::client::Client;
 use crate::error::{Error, Result};
 use crate::recipes::config::formats::item::Reading;
@@ -38,8 +38,7 @@ pub enum Source {
     Live,
     /// The disk cache, used when the store is unavailable or has no valid configuration. It may be outdated.
     DiskCache,
-    /// An older release that another reader runs. At its start, this reader has rejected the newest one or had no turn for
-    /// it, and had no usable cache.
+    /// The stable release, because a newer one has failed or waits for this reader's batch.
     Fallback,
 }
 
@@ -118,9 +117,9 @@ pub struct ConfigBuilder<T> {
     reading: Reading,
     is_passive: bool,
     confirms_manually: bool,
-    turns: Option<Turns>,
+    restart: Option<RollingRestart>,
     is_once: bool,
-    beginning: Beginning,
+    begins_with_cache: bool,
     /// A label that was given two values.
     ambiguous_label: Option<String>,
     notice: fn(&str),
@@ -152,9 +151,9 @@ impl Config {
             reading: Reading::Default,
             is_passive: false,
             confirms_manually: false,
-            turns: None,
+            restart: None,
             is_once: false,
-            beginning: Beginning::InTurn,
+            begins_with_cache: false,
             ambiguous_label: None,
             notice: |text| tracing::warn!("{text}"),
         }
@@ -251,7 +250,8 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigBuilder<T> {
 
     /// Sets the file with the private age keys that decrypt secrets, in place of [`Config::age_key_file`].
     ///
-    /// Without a matching key, the reader rejects a release with encrypted secrets. It tries again when the file changes.
+    /// Without a matching key, the reader rejects a release with encrypted secrets. It tries again when the file
+    /// changes.
     pub fn age_key_file(mut self, file: impl Into<PathBuf>) -> Self {
         self.options.age_key_file = Some(file.into());
         self
@@ -271,8 +271,8 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigBuilder<T> {
         self
     }
 
-    /// Sets the id under which this reader reports, and by which a rollout to a percentage selects it. It should stay the
-    /// same across restarts. The default is `FOLKMOOT_READER_ID`, or else the host name.
+    /// Sets the id under which this reader reports, and by which a rollout to a percentage selects it. It should stay
+    /// the same across restarts. The default is `FOLKMOOT_READER_ID`, or else the host name.
     pub fn id(mut self, id: impl Into<String>) -> Self {
         self.options.id = Some(id.into());
         self
@@ -289,47 +289,48 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigBuilder<T> {
         self
     }
 
-    /// Neither reports nor takes part in rollouts and turns, as suits a program that only displays the configuration.
+    /// Neither reports nor takes part in rollouts and batches, as suits a program that only displays the configuration.
     pub fn passive(mut self) -> Self {
         self.is_passive = true;
         self
     }
 
-    /// Puts each change on trial until [`ConfigWatch::confirm`], as suits a program whose reload can fail.
+    /// Gives each change a health check period, which ends with [`ConfigWatch::confirm`]. This suits a program
+    /// whose reload can fail.
     ///
-    /// A configuration on trial is neither cached nor reported as running, and only a rollback replaces it. The program
-    /// must therefore confirm each change, also the first.
+    /// A configuration being checked is neither cached nor reported as running, and only a rollback replaces it. The
+    /// program must therefore confirm each change, also the first.
     pub fn confirm_manually(mut self) -> Self {
         self.confirms_manually = true;
         self
     }
 
-    /// Delivers a release only in this reader's turn, and not at all if another reader has rejected it (CF-22). Implies
-    /// [`confirm_manually`](Self::confirm_manually): the confirmation ends the turn.
+    /// Delivers a release to the readers of the namespace in batches (CF-22). Implies
+    /// [`confirm_manually`](Self::confirm_manually): the confirmation ends the health check period, and lets the next
+    /// reader begin.
     ///
-    /// The start of a reader is a turn too. If none is free, the reader begins with its cache, or else with the release
-    /// that [another reader runs](Source::Fallback). A reader that may not report takes a random delay instead of a
-    /// turn, and logs a warning.
-    pub fn in_turns(mut self, turns: Turns) -> Self {
-        self.turns = Some(turns);
+    /// A reader that starts while the batch is full begins with the [stable release](Source::Fallback) or its cache.
+    /// One that may not report waits for a random delay instead, and logs a warning.
+    pub fn rolling_restart(mut self, restart: RollingRestart) -> Self {
+        self.restart = Some(restart);
         self.confirm_manually()
     }
 
-    /// Delivers the cached configuration first, so that a newer release waits for its turn. This suits a program that
+    /// Delivers the cached configuration first, so that a newer release waits for its slot. This suits a program that
     /// keeps serving while its reader restarts.
     #[doc(hidden)]
     pub fn begin_with_cache(mut self) -> Self {
-        self.beginning = Beginning::Cached;
+        self.begins_with_cache = true;
         self
     }
 
-    /// Delivers only the first configuration. The reader does not report, and never starts with another reader's release.
+    /// Delivers only the first configuration. The reader does not report, and gets no second try.
     pub fn once(mut self) -> Self {
         self.is_once = true;
         self
     }
 
-    /// Receives the warnings about turns, reports and the cache, for a program that has no log.
+    /// Receives the warnings about batches, reports and the cache, for a program that has no log.
     #[doc(hidden)]
     pub fn on_notice(mut self, notice: fn(&str)) -> Self {
         self.notice = notice;
@@ -339,13 +340,14 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigBuilder<T> {
     /// Reads the configuration and starts watching it for changes.
     ///
     /// # Errors
-    /// If neither the store, the cache nor [another reader](Source::Fallback) has a valid configuration:
+    /// If neither the store, the cache nor [the stable release](Source::Fallback) has a valid configuration:
     /// [`InvalidConfig`](crate::ErrorKind::InvalidConfig) if the store's configuration cannot be parsed or does not fit
     /// the type, [`Rejected`](crate::ErrorKind::Rejected) if the validator rejects it,
     /// [`Unavailable`](crate::ErrorKind::Unavailable) if the store does not answer.
     ///
     /// # Cancel safety
-    /// Dropping the future has no effect, except that a reader [in turns](Self::in_turns) may occupy one until its limit.
+    /// Dropping the future has no effect, except that it may delay a [rolling restart](Self::rolling_restart) until its
+    /// limit.
     pub async fn open(self) -> Result<ConfigWatch<T>> {
         let initial_timeout = self.options.initial_timeout.unwrap_or(INITIAL_TIMEOUT);
         let task = self.into_task()?;
@@ -378,10 +380,10 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigBuilder<T> {
         if let Some(name) = &self.ambiguous_label {
             return Err(Error::invalid(format!("label has two values, give it one label={name:?}")));
         }
-        if let Some(Turns { percent, .. }) = self.turns
+        if let Some(RollingRestart { percent, .. }) = self.restart
             && !(1..=100).contains(&percent)
         {
-            return Err(Error::invalid(format!("share of a turn must be from 1 to 100 percent={percent}")));
+            return Err(Error::invalid(format!("size of a batch must be from 1 to 100 percent={percent}")));
         }
 
         let reading = if self.options.spring_properties {
@@ -413,14 +415,14 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigBuilder<T> {
             endpoints: connections.options.endpoints.iter().map(ConfiguredEndpoint::name).collect(),
         });
 
-        let turns = if self.is_passive { None } else { self.turns };
+        let restart = if self.is_passive { None } else { self.restart };
         let has_releases = !namespaces.iter().all(|name| is_plain(name));
         if !has_releases && (id.is_some() || !labels.is_empty()) {
             (self.notice)(
                 "id and labels have no effect on plain keys, which have neither reports nor rollouts",
             );
         }
-        let reports = turns.is_some() || (has_releases && !self.is_passive);
+        let reports = restart.is_some() || (has_releases && !self.is_passive);
         let identity = if reports { Some(Identity::new(id, labels)?) } else { None };
 
         Ok(ConfigTask {
@@ -428,9 +430,9 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigBuilder<T> {
             keys,
             seen_values: SeenValues::default(),
             confirms_manually: self.confirms_manually,
-            turns,
+            restart,
             is_once: self.is_once,
-            beginning: self.beginning,
+            begins_with_cache: self.begins_with_cache,
             notice: self.notice,
             client: self.client,
             namespaces,

@@ -41,22 +41,11 @@ pub(crate) struct Cached {
     pub revision: i64,
     /// Items by namespace.
     pub layers: BTreeMap<String, Items>,
-    /// The release of each namespace. New readers find their fallback through these numbers.
+    /// The release of each namespace.
     pub releases: Vec<i64>,
-    /// Whether a reader in turns has written it, after a trial. Other readers cache all that is valid.
-    pub has_passed_trial: bool,
-    pub rejected: Option<RejectedRelease>,
-}
-
-/// A later release with which the program has failed. The next process does not start with it.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct RejectedRelease {
-    pub version: String,
-    /// `None` if another reader has rejected it, so this one has not tried it.
-    pub reason: Option<String>,
-    /// Whether the program has worked with the cached values, so that its rejection is evidence against the release.
-    #[serde(default)]
-    pub stops_release: bool,
+    /// Whether a reader in a rolling restart has written it, after a health check period. Other readers cache all that
+    /// is valid.
+    pub has_passed_check: bool,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -69,8 +58,7 @@ struct File {
     #[serde(default)]
     releases: Vec<i64>,
     #[serde(default)]
-    has_passed_trial: bool,
-    rejected: Option<RejectedRelease>,
+    has_passed_check: bool,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -144,8 +132,7 @@ impl Cache {
             sha256: content.digest(),
             content,
             releases: cached.releases.clone(),
-            has_passed_trial: cached.has_passed_trial,
-            rejected: cached.rejected.clone(),
+            has_passed_check: cached.has_passed_check,
         };
 
         let folder = self.dir.join(&file.cluster_id);
@@ -182,7 +169,7 @@ impl Cache {
     fn load(&self, path: &Path) -> Option<Found> {
         let modified = fs::metadata(path).ok()?.modified().ok()?;
         let bytes = fs::read(path).ok()?;
-        let File { format, cluster_id, revision, sha256, content, releases, has_passed_trial, rejected } =
+        let File { format, cluster_id, revision, sha256, content, releases, has_passed_check } =
             serde_json::from_slice(&bytes).ok()?;
         if format != FORMAT || sha256 != content.digest() || !self.is_ours(&content) {
             return None;
@@ -198,7 +185,7 @@ impl Cache {
         }
 
         let cluster_id = u64::from_str_radix(&cluster_id, 16).ok()?;
-        let cached = Cached { cluster_id, revision, layers, releases, has_passed_trial, rejected };
+        let cached = Cached { cluster_id, revision, layers, releases, has_passed_check };
         let lists_own_endpoint = content.endpoints.iter().any(|endpoint| self.endpoints.contains(endpoint));
         Some(Found { cached, modified, lists_own_endpoint })
     }
@@ -223,8 +210,7 @@ mod tests {
             revision: 7,
             layers: BTreeMap::from([("gw".to_owned(), items)]),
             releases: vec![3],
-            has_passed_trial: true,
-            rejected: None,
+            has_passed_check: true,
         }
     }
 

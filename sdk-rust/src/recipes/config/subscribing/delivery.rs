@@ -1,8 +1,9 @@
 //! Decides which configuration a program receives, and which one counts as accepted (CF-4, CF-6, CF-22).
 //!
-//! A valid configuration from the store is the *target*. It is delivered in the reader's turn, is on trial until the
-//! program confirms it, and is then accepted. Only an accepted configuration is cached, and reported as running.
+//! A valid configuration from the store is the *target*. It is delivered in the reader's batch, is checked until
+//! the program confirms it, and is then accepted. Only an accepted configuration is cached, and reported as running.
 
+use std::collections::VecDeque;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,16 +15,16 @@ use serde::de::DeserializeOwned;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::builder::{Rejection, Source};
-use super::cache::RejectedRelease;
-use super::fallback::UNPUBLISHED;
 use super::feed::{Feed, Received, Update};
 use super::reader::{Follower, Loaded, State};
-use super::reporter::{Progress, Response};
-use super::task::{Candidate, ConfigTask, First, Start};
+use super::reporter::Progress;
+use super::start::{First, Start};
+use super::task::{Candidate, ConfigTask, Earlier};
 use crate::error::{Error, Result};
 use crate::metrics::meters::ReleaseMeter;
 use crate::recipes::config::releases::ledger;
-use crate::recipes::config::releases::report::{Phase, TrialKind};
+use crate::recipes::config::releases::report::{CheckKind, Phase};
+use crate::recipes::config::rules::{self, Outcome};
 use crate::recipes::config::secrets::{cipher, encryption};
 use crate::runtime;
 
@@ -36,7 +37,7 @@ static REJECTIONS: AtomicU64 = AtomicU64::new(1);
 /// A call of the program.
 pub(super) enum Request<T> {
     Confirm(Arc<T>, Result<(), String>),
-    /// The program has ended during its trial, and does not start again in this process.
+    /// The program has ended during its health check period, and does not start again in this process.
     Abandon(Arc<T>, String),
     Retry,
 }
@@ -47,9 +48,15 @@ pub(super) type Call<T> = (Request<T>, oneshot::Sender<bool>);
 /// The program's state with the configuration that it has received last.
 #[derive(PartialEq)]
 enum Condition {
-    OnTrial { was_failing: bool },
+    /// In the health check period. It `is_routine` at a start with values that are known to work.
+    Checking {
+        was_failing: bool,
+        is_routine: bool,
+    },
     Working,
     Failing(Failure),
+    /// It has exited during its first health check period, for this reason.
+    Exited(String),
 }
 
 #[derive(Clone, PartialEq)]
@@ -59,9 +66,18 @@ struct Failure {
     blames_release: bool,
 }
 
-/// Whether this reader has just received its turn.
+/// What the program has done with the target.
+enum Attempt {
+    /// It has not rejected it.
+    Open,
+    Rejected(Failure),
+    /// It has taken its rejection back, and may try again although the release has failed.
+    Retrying,
+}
+
+/// Whether this reader has just received a slot in a batch.
 #[derive(Clone, Copy, PartialEq)]
-enum Turn {
+enum Slot {
     Granted,
     NotGranted,
 }
@@ -76,8 +92,7 @@ pub(super) struct Delivery<T> {
     newest: Option<Received>,
     /// The configuration from `newest`, or the reason why it is invalid.
     target: Option<Result<Candidate<T>, String>>,
-    /// The program's rejection of the target.
-    rejection: Option<Failure>,
+    attempt: Attempt,
     is_too_large: bool,
     /// Digest of the key file before the last attempt to decrypt.
     key_digest: Option<String>,
@@ -85,15 +100,10 @@ pub(super) struct Delivery<T> {
     delivered: Candidate<T>,
     condition: Condition,
     accepted: Option<Candidate<T>>,
-    /// Whether the program still has its first configuration, and that has passed a trial before.
-    is_routine_start: bool,
-    /// Whether an earlier process has rejected the newest release, and has worked with the cached values.
-    has_inherited_stop: bool,
-    may_fall_back: bool,
-    /// See [`First::spare`].
-    spare: Option<Candidate<T>>,
-    /// Number of the current request for a turn. A grant is valid only for its request.
-    turn: u64,
+    /// See [`First::earlier`].
+    earlier: VecDeque<Earlier>,
+    /// Number of the current request for a slot. A grant is valid only for its request.
+    ticket: u64,
 }
 
 impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
@@ -104,7 +114,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
         current: Arc<ArcSwap<Loaded<T>>>,
     ) -> Result<(Follower<T>, oneshot::Receiver<()>)> {
         let Start { feed, reporter, received, first } = start;
-        let First { candidate: first, is_proven, rejection, spare } = first;
+        let First { candidate: first, is_routine, earlier } = first;
         let handle = task.client.connections()?.handle.clone();
         let is_stale = received.is_none();
         let (state, states) =
@@ -115,53 +125,44 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
         let (call, calls) = mpsc::channel(1);
 
         let (started, reported) = oneshot::channel();
-        // Without a reporter, `grants` and `stops` stay closed: their senders are dropped at once.
+        // Without a reporter, `grants` stays closed: its sender is dropped at once.
         let mut grants = watch::Sender::default().subscribe();
-        let mut stops = watch::Sender::default().subscribe();
         if let Some(reporter) = reporter {
             grants = reporter.grants();
-            stops = reporter.stops();
             // A stale reader has nothing to report yet, so dropping `started` closes `reported` at once.
             handle.spawn(reporter.run(progress.subscribe(), (!is_stale).then_some(started)));
         }
 
-        let is_on_trial = task.confirms_manually;
-        let condition =
-            if is_on_trial { Condition::OnTrial { was_failing: false } } else { Condition::Working };
-        let mut delivery = Self {
+        let is_checking = task.confirms_manually;
+        let condition = if is_checking {
+            Condition::Checking { was_failing: false, is_routine }
+        } else {
+            Condition::Working
+        };
+        let delivery = Self {
             state,
             current,
             progress: progress.clone(),
             newest: received,
             target: None,
-            is_routine_start: is_proven,
-            has_inherited_stop: false,
-            rejection: None,
+            attempt: Attempt::Open,
             is_too_large: false,
             key_digest: None,
             condition,
-            accepted: (!is_on_trial).then(|| first.clone()),
-            may_fall_back: first.loaded.source != Source::Fallback,
-            spare,
+            accepted: (!is_checking).then(|| first.clone()),
+            earlier,
             delivered: first,
-            turn: 1,
+            ticket: 1,
             task,
         };
-        delivery.inherit(rejection);
 
-        let task = handle.spawn(delivery.run(feed, calls, grants, stops)).abort_handle();
+        let task = handle.spawn(delivery.run(feed, calls, grants)).abort_handle();
         Ok((Follower { pid: runtime::pid(), states, task, progress, call }, reported))
     }
 
-    /// Handles the store's updates, the program's calls, and the reporter's grants and stops, until the client or the
+    /// Handles the store's updates, the program's calls, and the reporter's grants, until the client or the
     /// reader is closed.
-    async fn run(
-        mut self,
-        feed: Feed,
-        mut calls: mpsc::Receiver<Call<T>>,
-        mut grants: watch::Receiver<u64>,
-        mut stops: watch::Receiver<String>,
-    ) {
+    async fn run(mut self, feed: Feed, mut calls: mpsc::Receiver<Call<T>>, mut grants: watch::Receiver<u64>) {
         // The stream keeps an unfinished update while a call is served.
         let mut updates = pin!(stream::unfold(feed, |mut feed| async { Some((feed.next().await?, feed)) }));
         let mut meters: Vec<_> = self.task.namespaces.iter().map(|name| ReleaseMeter::new(name)).collect();
@@ -187,13 +188,9 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
                     let _ = reply.send(self.serve(request).await);
                 }
                 () = tokio::time::sleep(KEY_FILE_INTERVAL), if self.may_lack_key() => self.try_new_key().await,
-                Ok(()) = stops.changed() => {
-                    let version = stops.borrow_and_update().clone();
-                    self.task.remember_stop(version);
-                }
                 Ok(()) = grants.changed() => {
-                    let is_granted = *grants.borrow_and_update() == self.turn;
-                    self.advance(if is_granted { Turn::Granted } else { Turn::NotGranted });
+                    let is_granted = *grants.borrow_and_update() == self.ticket;
+                    self.advance(if is_granted { Slot::Granted } else { Slot::NotGranted });
                 }
             }
         }
@@ -216,12 +213,13 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
         if self.read_key_digest() != self.key_digest
             && let Some(newest) = self.newest.clone()
         {
+            self.attempt = Attempt::Retrying;
             let is_stale = self.state.borrow().is_stale;
             self.receive(Received { is_stale, ..newest }).await;
         }
     }
 
-    /// Removes decrypted secrets from a program's reason, which goes to the store and to the cache.
+    /// Removes decrypted secrets from a program's reason, which goes to the store.
     fn without_secrets(&self, reason: String) -> String {
         self.task.seen_values.redact_secrets(reason)
     }
@@ -230,12 +228,25 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
     async fn receive(&mut self, received: Received) {
         let has_same_items = self.newest.as_ref().is_some_and(|newest| newest.layers == received.layers);
         let has_same_version = self.newest.as_ref().is_some_and(|newest| newest.version == received.version);
-        // A new release ends the rejection of the previous one, and needs a new turn.
+
+        // Another reader has only changed the state of the release, which needs neither a validation nor a new
+        // response.
+        if let Some(newest) = &mut self.newest
+            && has_same_items
+            && has_same_version
+            && !self.is_too_large
+            && newest.statuses != received.statuses
+            && newest.statuses.changed_at() == received.statuses.changed_at()
+        {
+            newest.statuses = received.statuses;
+            self.advance(Slot::NotGranted);
+            return self.announce_stale(received.is_stale);
+        }
+
+        // A new release ends the rejection of the previous one, and needs a new slot.
         if !(has_same_items && has_same_version) {
-            // A process that has started during an outage receives the rejected release only now.
-            let remembered = self.task.remembered(&received).filter(|_| self.newest.is_none());
-            self.inherit(remembered);
-            self.turn += 1;
+            self.attempt = Attempt::Open;
+            self.ticket += 1;
             // A failure that began before this release is not its fault.
             if let Condition::Failing(failure) = &mut self.condition {
                 failure.blames_release = false;
@@ -257,7 +268,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
         let is_stale = received.is_stale;
         self.target = Some(target.map_err(|error| error.message().to_owned()));
         self.newest = Some(received);
-        self.advance(Turn::NotGranted);
+        self.advance(Slot::NotGranted);
         self.announce_stale(is_stale);
     }
 
@@ -275,7 +286,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
 
     /// Returns the target, unless it is invalid or the program has rejected it.
     fn usable_target(&self) -> Option<&Candidate<T>> {
-        self.target.as_ref()?.as_ref().ok().filter(|_| self.rejection.is_none())
+        self.target.as_ref()?.as_ref().ok().filter(|_| !matches!(self.attempt, Attempt::Rejected(_)))
     }
 
     /// Returns whether there is a usable target, and `candidate` has the same values.
@@ -283,8 +294,8 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
         self.usable_target().is_some_and(|target| target.loaded.has_same_values(&candidate.loaded))
     }
 
-    fn is_on_trial(&self) -> bool {
-        matches!(self.condition, Condition::OnTrial { .. })
+    fn is_checking(&self) -> bool {
+        matches!(self.condition, Condition::Checking { .. })
     }
 
     /// Returns whether the program's last delivery is the accepted configuration itself, not only an equal one.
@@ -293,7 +304,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
     }
 
     /// Delivers the target, which is the store's newest valid configuration, if the program may receive it now.
-    fn advance(&mut self, turn: Turn) {
+    fn advance(&mut self, slot: Slot) {
         let Some(target) = self.usable_target().cloned() else { return };
         let is_unchanged = self.has_target_values(&self.delivered);
         // The program already has these values from the store, so only the numbers of the releases can be new.
@@ -304,38 +315,39 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
             let has_secrets = target.loaded.has_secrets || self.delivered.loaded.has_secrets;
             self.delivered.reencrypted = has_secrets.then_some(target.loaded);
             if is_renumbered && self.is_delivered_accepted() {
-                self.task.store(&self.delivered, None);
+                self.task.store(&self.delivered);
                 self.accepted = Some(self.delivered.clone());
             }
             return;
         }
 
-        let is_due = if self.is_on_trial() {
-            // Only a rollback interrupts a trial. Readers that start together are all on trial, without a turn.
+        let is_due = if self.is_checking() {
+            // Only a rollback interrupts a health check period. Readers that start together are all being checked,
+            // without a slot.
             !is_unchanged && self.accepted.as_ref().is_some_and(|accepted| self.has_target_values(accepted))
         } else {
-            // Equal values need no turn: they only replace those from the cache or a fallback.
-            is_unchanged || turn == Turn::Granted || self.task.turns.is_none()
+            let has_slot = slot == Slot::Granted || self.task.restart.is_none();
+            // Equal values need no slot: they only replace those from the cache or the stable release.
+            is_unchanged || (has_slot && self.stop_reason().is_none())
         };
         if is_due {
             self.deliver(target);
         }
     }
 
-    /// Passes a configuration to the program. It is on trial if the program confirms manually, and else accepted at
-    /// once.
+    /// Passes a configuration to the program. It is checked if the program confirms manually, and else accepted
+    /// at once.
     fn deliver(&mut self, candidate: Candidate<T>) {
         self.delivered = candidate;
-        self.is_routine_start = false;
         // Invalidates a grant for the previous request.
-        self.turn += 1;
+        self.ticket += 1;
 
         // A return to the accepted configuration is counted, because a program that has skipped the change before it
         // sees no difference, but must still confirm. Check this before `accept`, which makes it always true.
         let returns_to_accepted = self.is_delivered_accepted();
         if self.task.confirms_manually {
             let was_failing = matches!(self.condition, Condition::Failing(_));
-            self.condition = Condition::OnTrial { was_failing };
+            self.condition = Condition::Checking { was_failing, is_routine: false };
         } else {
             self.accept();
         }
@@ -351,7 +363,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
     async fn serve(&mut self, request: Request<T>) -> bool {
         let mut is_replaced = false;
         match request {
-            Request::Retry => self.set_rejection(None),
+            Request::Retry => self.take_back_rejection(),
             Request::Abandon(value, reason) => self.abandon(&value, self.without_secrets(reason)),
             // Without manual confirmation, the delivery has already accepted it.
             Request::Confirm(..) if !self.task.confirms_manually => {}
@@ -363,17 +375,23 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
             Request::Confirm(_, Err(reason)) => is_replaced = self.fail(self.without_secrets(reason)).await,
         }
 
-        self.advance(Turn::NotGranted);
+        self.advance(Slot::NotGranted);
         // The program may withdraw as soon as it has the reply.
         self.report();
         is_replaced
+    }
+
+    fn take_back_rejection(&mut self) {
+        if matches!(self.attempt, Attempt::Rejected(_)) {
+            self.attempt = Attempt::Retrying;
+        }
     }
 
     /// Accepts the delivered configuration, and caches it if it is new.
     fn accept(&mut self) {
         // The program has failed with the fallback too, so the cause was not the release, and has now passed.
         if self.accepted.is_none() && matches!(self.condition, Condition::Failing(_)) {
-            self.set_rejection(None);
+            self.attempt = Attempt::Open;
         }
 
         let is_renumbered =
@@ -381,180 +399,99 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
         let is_new = is_renumbered || !self.is_delivered_accepted();
         self.accepted = Some(self.delivered.clone());
         self.condition = Condition::Working;
+        self.earlier.clear();
 
         // A sibling that shares the cache may have replaced the values to which this program has returned.
-        if is_new || self.rejection.is_some() {
-            self.task.store(&self.delivered, self.rejected_release());
-        }
-        // Values from the cache are not stored again, but their success turns the rejection into a stop.
-        if self.rejection.is_some() {
-            self.task.remember(self.rejected_release());
+        if is_new || matches!(self.attempt, Attempt::Rejected(_)) {
+            self.task.store(&self.delivered);
         }
     }
 
-    /// Rejects the target if `value` is its first trial, so that the next process begins with the cache.
+    /// Records an exit with `value`, unless that is known to work.
     fn abandon(&mut self, value: &Arc<T>, reason: String) {
         let is_delivered = Arc::ptr_eq(value, &self.delivered.loaded.value);
-        let is_first_trial = self.is_on_trial() && !self.is_routine_start;
-        if is_delivered && is_first_trial && self.has_target_values(&self.delivered) {
-            self.set_rejection(Some(Failure { reason, blames_release: true }));
+        let is_first_try = matches!(self.condition, Condition::Checking { is_routine: false, .. });
+        if is_delivered && is_first_try && self.has_target_values(&self.delivered) {
+            self.condition = Condition::Exited(reason);
         }
     }
 
     /// Handles a failure of the delivered configuration. Returns whether another one replaces it.
     async fn fail(&mut self, reason: String) -> bool {
         let is_target = self.has_target_values(&self.delivered);
-        // An arm that finds a replacement returns early. Otherwise the program keeps its configuration, and the arm
-        // yields whether the newest release is the likely cause of the failure.
+        if let Condition::Checking { was_failing, .. } = self.condition
+            && let Some(replacement) = self.replacement().await
+        {
+            if is_target {
+                self.attempt = Attempt::Rejected(Failure { reason, blames_release: !was_failing });
+            }
+            self.deliver(replacement);
+            return true;
+        }
+
         let blames_release = match &self.condition {
             Condition::Working => is_target,
-            // The last search for a fallback has found none, perhaps because of an outage.
-            Condition::Failing(_) if self.accepted.is_none() && self.may_fall_back => {
-                let blames_release = false;
-                if self.replace(&reason, blames_release).await {
-                    return true;
-                }
-                false
-            }
             Condition::Failing(failure) => failure.blames_release,
-            &Condition::OnTrial { was_failing } => {
-                let blames_release = !was_failing;
-                if self.replace(&reason, blames_release).await {
-                    return true;
-                }
-                // The earlier values fail too, so the next process has no reason to prefer them.
-                self.task.remember(None);
-                false
-            }
+            Condition::Checking { .. } | Condition::Exited(_) => false,
         };
         self.condition = Condition::Failing(Failure { reason, blames_release });
         false
     }
 
-    /// Delivers a replacement for the failed configuration. Returns whether there is one.
-    async fn replace(&mut self, reason: &str, blames_release: bool) -> bool {
-        let is_target = self.has_target_values(&self.delivered);
-        let Some(replacement) = self.replacement().await else { return false };
-        if is_target {
-            self.set_rejection(Some(Failure { reason: reason.to_owned(), blames_release }));
-        }
-        self.deliver(replacement);
-        true
-    }
-
-    /// Returns the configuration to try after a failed trial: the accepted one, if there is any. A program that has
-    /// never worked gets a newer target, or else the cached configuration, or else that of another reader.
+    /// Returns the configuration to try after a failed health check period: the accepted one, or else the next choice
+    /// of the start.
     async fn replacement(&mut self) -> Option<Candidate<T>> {
         if let Some(accepted) = &self.accepted {
             return (!accepted.loaded.has_same_values(&self.delivered.loaded)).then(|| accepted.clone());
         }
-
-        // This rejection is from an earlier process. A newer program may need just that release.
-        if self.may_fall_back && self.rejection.is_some() {
-            self.set_rejection(None);
-            // If that release differs from the failed values, it is the one further try.
-            self.may_fall_back = self.has_target_values(&self.delivered);
-        }
-        // The program has never worked, so a newer release needs no turn.
-        if let Some(target) = self.usable_target().filter(|_| !self.has_target_values(&self.delivered)) {
-            return Some(target.clone());
-        }
-
-        // The cache and other readers are tried once. Only a search that finds nothing may be repeated.
-        if !std::mem::take(&mut self.may_fall_back) || self.task.is_once {
+        if self.task.is_once {
             return None;
         }
-        if let Some(cached) = self.task.load_cached().await
-            && !cached.loaded.has_same_values(&self.delivered.loaded)
-        {
-            (self.task.notice)("newest release rejected, starting with the cached configuration");
-            return Some(cached);
-        }
 
-        // Also if the cache has the failed values: a sibling that shares it may have accepted them.
-        let fallback = self.task.load_fallback(&self.delivered.loaded.layers, self.spare.take()).await;
-        self.may_fall_back = fallback.is_none();
-        fallback
-    }
-
-    /// Replaces the program's rejection of the target by that of an earlier process, if there is one.
-    fn inherit(&mut self, rejected: Option<RejectedRelease>) {
-        self.has_inherited_stop = rejected.as_ref().is_some_and(|rejected| rejected.stops_release);
-        let reason = rejected.and_then(|rejected| rejected.reason);
-        self.rejection = reason.map(|reason| Failure { reason, blames_release: true });
-    }
-
-    /// Returns whether the program has worked. Otherwise its failure is no evidence against a release.
-    fn has_worked(&self) -> bool {
-        self.accepted.is_some() || self.has_inherited_stop
-    }
-
-    /// Sets the program's rejection of the target, and records a change in the cache for the next process.
-    fn set_rejection(&mut self, rejection: Option<Failure>) {
-        if self.rejection != rejection {
-            self.rejection = rejection;
-            self.has_inherited_stop = false;
-            self.task.remember(self.rejected_release());
-        }
-    }
-
-    /// Returns the rejection as the cache stores it; `None` unless the newest release is blamed for a failure.
-    fn rejected_release(&self) -> Option<RejectedRelease> {
-        let failure = self.rejection.as_ref().filter(|failure| failure.blames_release)?;
-        Some(RejectedRelease {
-            version: self.newest.as_ref()?.version.clone(),
-            reason: Some(failure.reason.clone()),
-            stops_release: self.has_worked(),
-        })
-    }
-
-    /// Returns the response to the newest configuration, as far as there is evidence.
-    fn response(&self) -> Response {
-        let rejected = |reason: &str, blames_release: bool| Response::Rejected {
-            reason: reason.to_owned(),
-            stops_release: blames_release && self.has_worked(),
+        let next = match self.task.next_earlier(&mut self.earlier).await {
+            Some(earlier) => earlier,
+            // The program has never worked, so it has nothing to lose, and needs no slot.
+            None => self.usable_target().filter(|_| !self.has_target_values(&self.delivered))?.clone(),
         };
-        if let Some(Err(reason)) = &self.target {
-            // An invalid configuration is always the fault of its release.
-            return rejected(reason, true);
-        }
-        if let Some(failure) = &self.rejection {
-            return rejected(&failure.reason, failure.blames_release);
-        }
-        match &self.condition {
-            _ if !self.has_target_values(&self.delivered) => Response::Pending,
-            Condition::OnTrial { .. } => Response::Pending,
-            Condition::Working => Response::Accepted,
-            Condition::Failing(failure) => rejected(&failure.reason, failure.blames_release),
-        }
+        (self.task.notice)(&format!("start failed, trying {}", next.describe()));
+        Some(next)
     }
 
-    fn trial_kind(&self) -> TrialKind {
-        if !self.is_routine_start || !self.is_on_trial() {
-            TrialKind::Turn
+    /// Returns why the program must not try the newest release, if so.
+    fn stop_reason(&self) -> Option<String> {
+        let newest = self.newest.as_ref()?;
+        let may_try = rules::may_try(newest.state(), self.accepted.is_some());
+        newest.stop_reason().filter(|_| !may_try && !matches!(self.attempt, Attempt::Retrying))
+    }
+
+    /// Returns the program's own result with the newest configuration: what it proves, and the reason for a rejection.
+    fn response(&self) -> (Option<Outcome>, Option<String>) {
+        let has_worked = self.accepted.is_some();
+        let (outcome, is_evidence, reason) = match (&self.target, &self.attempt, &self.condition) {
+            (Some(Err(reason)), ..) => (Outcome::Rejected, has_worked, reason),
+            (_, Attempt::Rejected(failure), _) => {
+                (Outcome::Rejected, has_worked && failure.blames_release, &failure.reason)
+            }
+            _ if !self.has_target_values(&self.delivered) => return (None, None),
+            (.., Condition::Checking { .. }) => return (None, None),
+            (.., Condition::Working) => return (Some(Outcome::Accepted), None),
+            (.., Condition::Failing(failure)) => {
+                (Outcome::FailedLater, failure.blames_release, &failure.reason)
+            }
+            // This process gets no second try, so the next one must begin with the earlier values.
+            (.., Condition::Exited(reason)) => (Outcome::Rejected, !self.earlier.is_empty(), reason),
+        };
+        (is_evidence.then_some(outcome), Some(reason.clone()))
+    }
+
+    fn check_kind(&self) -> CheckKind {
+        if !matches!(self.condition, Condition::Checking { is_routine: true, .. }) {
+            CheckKind::Change
         } else if self.has_target_values(&self.delivered) {
-            TrialKind::RepeatsNewest
+            CheckKind::RepeatsNewest
         } else {
-            TrialKind::RepeatsEarlier
+            CheckKind::RepeatsEarlier
         }
-    }
-
-    /// Returns the releases with which a new reader may start.
-    fn proven_releases(&self) -> Vec<i64> {
-        // A cache or a fallback has passed an earlier trial, and a deployment may replace all readers during this one.
-        let is_proven = self.is_routine_start || self.delivered.loaded.source != Source::Live;
-        let has_worked = self.is_on_trial() && is_proven;
-        let Candidate { loaded, releases, .. } = match &self.accepted {
-            Some(accepted) => accepted,
-            None if has_worked => &self.delivered,
-            None => return Vec::new(),
-        };
-
-        let releases = releases.iter().zip(&self.task.namespaces).map(|(&release, namespace)| {
-            let is_empty = loaded.layers.get(namespace).is_some_and(|items| items.is_empty());
-            if release == 0 && is_empty { UNPUBLISHED } else { release }
-        });
-        releases.collect()
     }
 
     /// Passes the releases that the program has received last to the meters, of which each namespace has one.
@@ -569,12 +506,20 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
     /// Passes the reader's state to the reporter, if it has changed. There is none before the store has responded.
     fn report(&self) {
         let Some(newest) = &self.newest else { return };
-        let response = self.response();
+        let (outcome, mut rejection) = self.response();
 
-        let phase = match response {
-            _ if self.is_on_trial() => Phase::Trial,
-            Response::Pending => Phase::Waiting,
-            _ => Phase::Settled,
+        let phase = if self.is_checking() {
+            Phase::Checking
+        } else if outcome.is_some() || rejection.is_some() {
+            Phase::Settled
+        } else if let Some(reason) = self.stop_reason() {
+            if self.progress.borrow().phase != Phase::Stopped {
+                (self.task.notice)(&format!("release {reason}"));
+            }
+            rejection = Some(reason);
+            Phase::Stopped
+        } else {
+            Phase::Waiting
         };
         let releases = self.accepted.as_ref().map(|accepted| accepted.releases.clone()).unwrap_or_default();
 
@@ -583,11 +528,12 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
                 revisions: newest.revisions.clone(),
                 version: newest.version.clone(),
                 releases,
-                proven: self.proven_releases(),
-                response,
+                statuses: newest.statuses.clone(),
+                outcome,
+                rejection,
                 phase,
-                trial: self.trial_kind(),
-                turn: self.turn,
+                check: self.check_kind(),
+                ticket: self.ticket,
                 is_withdrawn: progress.is_withdrawn,
             };
             let has_changed = *progress != next;

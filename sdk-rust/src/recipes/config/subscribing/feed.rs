@@ -6,7 +6,8 @@ use std::time::Duration;
 use futures_util::future::select_all;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::layer;
+use super::layer::{self, Layer};
+use super::status::Statuses;
 use crate::backoff::Backoff;
 use crate::client::Client;
 use crate::error::{Error, ErrorKind, Result};
@@ -15,6 +16,7 @@ use crate::pages::is_too_large;
 use crate::recipes::config::formats::tree::Items;
 use crate::recipes::config::releases::ledger;
 use crate::recipes::config::releases::report::Identity;
+use crate::recipes::config::rules::ReleaseState;
 use crate::view::{PrefixView, REREAD_PAUSE, ViewEvent};
 
 /// Changes that keep arriving are delivered after this many debounce periods.
@@ -26,12 +28,27 @@ pub(super) struct Received {
     pub layers: BTreeMap<String, Items>,
     pub releases: Vec<i64>,
     pub revisions: Vec<i64>,
-    /// Equal for all readers that have received the same writes. It reveals nothing about the values.
+    /// Equal for all readers that have received the same writes and retries. It reveals nothing about the values.
     pub version: String,
+    pub statuses: Statuses,
     pub is_stale: bool,
 }
 
 impl Received {
+    pub fn state(&self) -> ReleaseState {
+        self.statuses.state(&self.version)
+    }
+
+    /// Describes the stored failure of this configuration.
+    pub fn stop_reason(&self) -> Option<String> {
+        let (namespace, failure) = self.statuses.failure(&self.version)?;
+        let reader = failure.reader.escape_debug();
+        let reason = failure.reason.replace(char::is_control, " ");
+        Some(format!(
+            "stopped, because reader {reader} rejected the release: {reason}; roll it back, or run config retry {namespace}"
+        ))
+    }
+
     pub fn revision(&self) -> i64 {
         self.revisions.iter().copied().max().unwrap_or(0)
     }
@@ -95,10 +112,11 @@ impl Feed {
         let mut received = Received::default();
         let mut writes = Vec::new();
         for (namespace, view) in self.namespaces.iter().zip(&self.views) {
-            let (release, items) = layer::read(namespace, view, self.identity.as_ref());
-            writes.push(layer::writes(namespace, view, &items));
+            let Layer { items, status, retries } = layer::read(namespace, view, self.identity.as_ref());
+            writes.push((retries, layer::writes(namespace, view, &items)));
             received.layers.insert(namespace.clone(), items);
-            received.releases.push(release);
+            received.releases.push(status.as_ref().map_or(0, |status| status.release));
+            received.statuses.0.extend(status.filter(|_| self.identity.is_some()));
             received.revisions.push(view.revision());
             received.is_stale |= view.is_stale();
         }

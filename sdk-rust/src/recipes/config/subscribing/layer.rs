@@ -1,11 +1,16 @@
 //! One namespace, as one reader receives it.
 
+use super::status::Status;
 use crate::client::Client;
 use crate::error::{ErrorKind, Result};
 use crate::recipes::config::formats::tree::Items;
-use crate::recipes::config::namespace::{HEAD, STAGED, is_plain, items_of, items_prefix, key_of, live_keys};
+use crate::recipes::config::namespace::{
+    HEAD, STAGED, is_plain, is_state_key, items_of, items_prefix, key_of, live_keys,
+};
 use crate::recipes::config::releases::ledger::{self, Head};
 use crate::recipes::config::releases::report::Identity;
+use crate::recipes::config::releases::states::{Findings, Track};
+use crate::recipes::config::rules::{self, ReleaseState};
 use crate::view::PrefixView;
 
 /// Starts to follow a namespace. A role that may read only the items takes no part in rollouts.
@@ -21,24 +26,52 @@ pub(super) async fn open(client: &Client, namespace: &str) -> Result<PrefixView>
     PrefixView::open(client, items_prefix(namespace)).await
 }
 
-/// Returns the release that a reader receives, or 0, and its items. A damaged head must not stop a program, so it
-/// counts as missing.
-pub(super) fn read(namespace: &str, view: &PrefixView, identity: Option<&Identity>) -> (i64, Items) {
-    let items = items_of(namespace, view.values());
+/// The content of one namespace.
+pub(super) struct Layer {
+    pub items: Items,
+    /// `None` for a prefix of plain keys.
+    pub status: Option<Status>,
+    pub retries: i64,
+}
+
+/// Returns what a reader receives. A damaged head must not stop a program, so it counts as missing.
+pub(super) fn read(namespace: &str, view: &PrefixView, identity: Option<&Identity>) -> Layer {
+    let mut items = items_of(namespace, view.values());
     if is_plain(namespace) {
-        return (0, without_folders(&items));
+        return Layer { items: without_folders(&items), status: None, retries: 0 };
     }
 
     let get = |name| view.get(key_of(namespace, name).as_bytes());
     let head: Head = get(HEAD).and_then(|kv| ledger::decode(kv).ok()).unwrap_or_default();
-    if let Some(rollout) = head.rollout
+    let head_revision = get(HEAD).map_or(0, |kv| kv.mod_revision);
+    let is_released = head.items == ledger::items_digest(&items);
+
+    let mut track = Track::Main;
+    if let Some(rollout) = &head.rollout
         && let Some(identity) = identity
         && rollout.selects(namespace, &identity.id, &identity.labels)
         && let Some(Ok(staged)) = get(STAGED).map(ledger::decode_values)
     {
-        return (rollout.release, ledger::changed(items, &staged));
+        track = Track::Rollout;
+        items = ledger::changed(items, &staged);
     }
-    (head.release, items)
+
+    let state_of = |track: Track| track.verdict(&head, head_revision, get(track.key_name())).state;
+    let release = track.release(&head).unwrap_or(0);
+    let stable = rules::stable_release(head.stable, head.release, state_of(Track::Main));
+    let changes = view.values().filter(|kv| !is_state_key(namespace, &kv.key));
+    let status = Status {
+        namespace: namespace.to_owned(),
+        track,
+        rollout: head.rollout.clone(),
+        release,
+        state: if is_released { state_of(track) } else { ReleaseState::Stable },
+        findings: Findings::read(get(track.key_name())),
+        fallback: (is_released && stable > 0 && stable != release).then_some(stable),
+        head_revision,
+        changed_at: changes.map(|kv| kv.mod_revision).max().unwrap_or(0),
+    };
+    Layer { items, status: Some(status), retries: head.retries }
 }
 
 /// Returns the path of each item from [`read`], and the revision that has written its value.
@@ -46,8 +79,8 @@ pub(super) fn writes(namespace: &str, view: &PrefixView, items: &Items) -> Vec<(
     let prefix = items_prefix(namespace);
     let staged = view.get(key_of(namespace, STAGED).as_bytes());
     let writes = items.iter().map(|(path, value)| {
-        let stable = view.get(format!("{prefix}{path}").as_bytes()).filter(|kv| kv.value == value);
-        (path.clone(), stable.or(staged).map(|kv| kv.mod_revision))
+        let main = view.get(format!("{prefix}{path}").as_bytes()).filter(|kv| kv.value == value);
+        (path.clone(), main.or(staged).map(|kv| kv.mod_revision))
     });
     writes.collect()
 }

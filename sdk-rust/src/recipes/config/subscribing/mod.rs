@@ -1,15 +1,16 @@
 //! Follows a configuration, and decides which release the application receives.
 
+mod batch_wait;
+pub(super) mod batches;
 pub(super) mod builder;
 mod cache;
 mod delivery;
-mod fallback;
 mod feed;
 mod layer;
 pub(super) mod model;
 pub(super) mod reader;
+mod recorder;
 mod reporter;
-mod start_turn;
+mod start;
+mod status;
 mod task;
-mod turn_wait;
-pub(super) mod turns;

@@ -36,8 +36,8 @@ impl<T> Loaded<T> {
 
 pub(super) struct State<T> {
     pub loaded: Arc<Loaded<T>>,
-    /// Counts the returns to the accepted configuration. Each needs a confirmation, also from a program that has skipped
-    /// the change before it.
+    /// Counts the returns to the accepted configuration. Each needs a confirmation, also from a program that has
+    /// skipped the change before it.
     pub returns: u64,
     /// The most recently rejected update, with its sequence number.
     pub rejected: Option<(u64, Rejection)>,
@@ -129,11 +129,11 @@ impl<T> ConfigWatch<T> {
     }
 
     /// Reports whether the program works with `change`, after
-    /// [`ConfigBuilder::confirm_manually`](crate::recipes::config::ConfigBuilder::confirm_manually). Publishers see the error, so it must
-    /// not contain a secret. Call it again when the outcome changes.
+    /// [`ConfigBuilder::confirm_manually`](crate::recipes::config::ConfigBuilder::confirm_manually). Publishers see the
+    /// error, so it must not contain a secret. Call it again when the outcome changes.
     ///
-    /// A success caches the configuration. After an error, returns whether [`next`](Self::next) has another one to apply
-    /// and confirm: the last accepted one, or at the start that of the cache or of another reader.
+    /// A success caches the configuration. After an error, returns whether [`next`](Self::next) has another one to
+    /// apply and confirm: the last accepted one, or at the start the stable release, the cache or the newest release.
     ///
     /// # Cancel safety
     /// If the future is dropped, the outcome may or may not be recorded.
@@ -148,14 +148,15 @@ impl<T> ConfigWatch<T> {
         self.shared.seen_values.redact(message, trees)
     }
 
-    /// Reports that the program has ended during the trial of `change`, and must not start again. Unlike an error in
-    /// [`confirm`](Self::confirm), this delivers no other configuration. Used by the CLI.
+    /// Reports that the program has ended during the health check period of `change`, and must not start again. Unlike
+    /// an error in [`confirm`](Self::confirm), this delivers no other configuration. Used by the CLI.
     #[doc(hidden)]
     pub async fn abandon(&self, change: &ConfigChange<T>, reason: String) {
         self.call(Request::Abandon(change.new.clone(), reason)).await;
     }
 
-    /// Takes back the program's rejection of the newest release, which is then delivered again, in turn.
+    /// Takes back the program's rejection of the newest release, which is then delivered to this reader again.
+    /// The release stays failed for the others until [`Config::retry`](crate::recipes::config::Config::retry).
     ///
     /// # Cancel safety
     /// If the future is dropped, the rejection may or may not remain.

@@ -1,14 +1,17 @@
-//! The task that reports a reader's release on a lease (CF-17), and requests its turns with these reports (CF-22).
+//! The task that reports a reader's release on a lease (CF-17), and requests its slots with these reports (CF-22).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use futures_util::future::OptionFuture;
+use futures_util::future::{OptionFuture, join_all};
 use tokio::sync::{oneshot, watch};
 
+use super::batch_wait::{BatchWait, Position};
+use super::batches::{RollingRestart, grants_claim};
+use super::feed::Received;
+use super::recorder::{Recorder, has_unseen_failure};
+use super::status::Statuses;
 use super::task::ConfigTask;
-use super::turn_wait::{Position, TurnWait};
-use super::turns::{Standing, Turns};
 use crate::backoff::Backoff;
 use crate::client::Client;
 use crate::environment;
@@ -17,25 +20,13 @@ use crate::kv::Put;
 use crate::outage::is_outage;
 use crate::recipes::config::namespace::{READERS, is_plain, key_of};
 use crate::recipes::config::releases::ledger;
-use crate::recipes::config::releases::report::{
-    Identity, Phase, Proven, REJECTION_CHARS_MAX, Report, TrialKind,
-};
+use crate::recipes::config::releases::readers::counting_report;
+use crate::recipes::config::releases::report::{CheckKind, Identity, Phase, REJECTION_CHARS_MAX, Report};
+use crate::recipes::config::rules::Outcome;
 use crate::session::Session;
 
 /// Time for which the report of a dead reader remains.
 const TTL: Duration = Duration::from_secs(10);
-
-/// A reader's response to the newest configuration.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub(super) enum Response {
-    #[default]
-    Pending,
-    Accepted,
-    Rejected {
-        reason: String,
-        stops_release: bool,
-    },
-}
 
 /// The state of a reader. Its lists have one element for each namespace, or none while they are unknown.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -44,13 +35,15 @@ pub(super) struct Progress {
     pub version: String,
     /// The releases of the last accepted configuration.
     pub releases: Vec<i64>,
-    /// See [`Proven`].
-    pub proven: Vec<i64>,
-    pub response: Response,
+    pub statuses: Statuses,
+    /// `None` while the reader has no evidence about the newest configuration.
+    pub outcome: Option<Outcome>,
+    /// Why the reader does not run the newest configuration.
+    pub rejection: Option<String>,
     pub phase: Phase,
-    pub trial: TrialKind,
-    /// Number of the request for a turn.
-    pub turn: u64,
+    pub check: CheckKind,
+    /// Number of the request for a slot.
+    pub ticket: u64,
     pub is_withdrawn: bool,
 }
 
@@ -76,12 +69,11 @@ pub(super) struct Reporter {
     /// The namespaces for which the missing right has caused a warning.
     denied: BTreeSet<String>,
 
-    turns: Option<Turns>,
-    /// The number of the last request for a turn, and its standing.
-    turn: u64,
-    standing: Standing,
+    restart: Option<RollingRestart>,
+    /// The number of the last request for a slot, and whether it has been granted.
+    ticket: u64,
+    has_slot: bool,
     grant: watch::Sender<u64>,
-    stop: watch::Sender<String>,
 }
 
 impl Reporter {
@@ -95,22 +87,85 @@ impl Reporter {
             session: None,
             notice: task.notice,
             denied: BTreeSet::new(),
-            turns: task.turns,
-            turn: 0,
-            standing: Standing::Waiting,
+            restart: task.restart,
+            ticket: 0,
+            has_slot: false,
             grant: watch::Sender::default(),
-            stop: watch::Sender::default(),
         })
     }
 
-    /// Returns a channel with the number of each granted request for a turn.
+    /// Returns a channel with the number of each granted request for a slot.
     pub fn grants(&self) -> watch::Receiver<u64> {
         self.grant.subscribe()
     }
 
-    /// Returns a channel with each version that another reader has stopped.
-    pub fn stops(&self) -> watch::Receiver<String> {
-        self.stop.subscribe()
+    /// Returns whether a new process may start with `newest`.
+    ///
+    /// It cannot wait in the queue, because its program is not running yet. So it first reports a claim, and then reads
+    /// the other reports. Of several processes that start together, each finds the claims of those before it.
+    pub async fn claim_slot(&mut self, newest: &Received) -> Result<bool> {
+        let Some(restart) = self.restart else { return Ok(true) };
+        let claim = Progress {
+            revisions: newest.revisions.clone(),
+            version: newest.version.clone(),
+            phase: Phase::Checking,
+            check: CheckKind::Claim,
+            ..Progress::default()
+        };
+        let Some(position) = self.report(&claim).await? else { return Ok(true) };
+
+        let table = self.client.config(&position.namespace).report_table().await?;
+        let mut reports = Vec::new();
+        for kv in table.values() {
+            reports.extend(
+                counting_report(kv, position.revision).map(|(report, _)| (kv.create_revision, report)),
+            );
+        }
+        let is_granted = grants_claim(&reports, position.revision, restart.percent);
+        Ok(is_granted && !has_unseen_failure(&self.client, &newest.statuses).await?)
+    }
+
+    fn warn_of_denied_state(&mut self, namespace: &str) {
+        if self.denied.insert(namespace.to_owned()) {
+            (self.notice)(&format!(
+                "user may not mark a release as stable; grant role permit --config-report namespace={namespace:?}"
+            ));
+        }
+    }
+
+    fn recorder<'a>(&self, progress: &'a Progress) -> Recorder<'a> {
+        Recorder {
+            client: self.client.clone(),
+            id: self.identity.id.clone(),
+            lease: self.session.as_ref().map_or(0, Session::lease),
+            statuses: &progress.statuses,
+            version: &progress.version,
+            reason: progress.rejection.as_deref().unwrap_or_default(),
+            is_leaving: false,
+        }
+    }
+
+    /// Records a failure, writes the reports, and passes on a granted slot.
+    ///
+    /// A failure is stored before the report that frees its slot, and the next reader looks for one after it has taken
+    /// that slot. So nobody begins between a failure and the news of it.
+    async fn publish(&mut self, progress: &Progress) -> Result<Option<Position>> {
+        if let Some(outcome @ (Outcome::Rejected | Outcome::FailedLater)) = progress.outcome {
+            match self.recorder(progress).record_failure(outcome).await {
+                Err(error) if is_outage(&error) => return Err(error),
+                // A reader that may not report has had its warning.
+                Err(error) if self.session.is_some() => {
+                    (self.notice)(&format!("release could not be marked as failed: {error}"))
+                }
+                _ => {}
+            }
+        }
+
+        let position = self.report(progress).await?;
+        if self.has_slot && !has_unseen_failure(&self.client, &progress.statuses).await? {
+            self.grant.send_replace(self.ticket);
+        }
+        Ok(position)
     }
 
     /// Reports until the reader ends. Drops `started` after the first attempt.
@@ -132,34 +187,49 @@ impl Reporter {
                 break;
             }
 
-            // A standing is valid only for one request for a turn, and only while the reader waits.
-            if now.turn != self.turn || now.phase != Phase::Waiting {
-                self.turn = now.turn;
-                self.standing = Standing::Waiting;
+            // A grant is valid only for one request for a slot, and only while the reader waits.
+            if now.ticket != self.ticket || now.phase != Phase::Waiting {
+                self.ticket = now.ticket;
+                self.has_slot = false;
             }
-            let written = self.report(&now).await;
+            let written = Box::pin(self.publish(&now)).await;
+
+            let recorder = self.recorder(&now);
+            let mut recordings = Vec::new();
+            if now.outcome == Some(Outcome::Accepted) && written.is_ok() && self.session.is_some() {
+                for status in now.statuses.pending() {
+                    let recorded = Box::pin(recorder.record_success(status)).await;
+                    if recorded.is_err_and(|error| error.kind() == ErrorKind::PermissionDenied) {
+                        self.warn_of_denied_state(&status.namespace);
+                    }
+                    recordings.push(recorder.keep_recording_success(status));
+                }
+            }
             // Dropping the sender signals that the first attempt has ended.
             started.take();
 
-            // The turn begins only after the other readers can see it.
-            match &written {
-                Ok(_) if self.standing == Standing::Granted => _ = self.grant.send_replace(self.turn),
-                Ok(_) => {}
-                Err(_) => self.requeue(),
+            if written.is_err() {
+                self.requeue();
             }
 
-            let needs_turn = now.phase == Phase::Waiting && self.standing != Standing::Granted;
-            if !needs_turn {
+            let needs_slot = now.phase == Phase::Waiting && !self.has_slot;
+            if !needs_slot {
                 wait = None;
             } else if wait.is_none()
-                && let Some(turns) = self.turns
+                && let Some(restart) = self.restart
             {
-                wait = Some(TurnWait::new(self.client.clone(), turns, self.notice));
+                wait = Some(BatchWait::new(self.client.clone(), restart, self.notice));
             }
 
+            let record_success = async {
+                join_all(recordings).await;
+                std::future::pending().await
+            };
+
             tokio::select! {
+                () = record_success => {}
                 changed = progress.changed() => if changed.is_err() { break },
-                () = self.until_due(&now, written, wait.as_mut(), &mut backoff) => {}
+                () = self.until_due(written, wait.as_mut(), &mut backoff) => {}
             }
         }
 
@@ -167,19 +237,18 @@ impl Reporter {
         self.close(last).await;
     }
 
-    /// Gives up a turn that has not begun, because the reader's place in the queue may be lost.
+    /// Gives up a slot that has not begun, because the reader's place in the queue may be lost.
     fn requeue(&mut self) {
-        if self.standing == Standing::Granted && *self.grant.borrow() != self.turn {
-            self.standing = Standing::Waiting;
+        if self.has_slot && *self.grant.borrow() != self.ticket {
+            self.has_slot = false;
         }
     }
 
     /// Waits until the report must be written again although the reader's state is the same.
     async fn until_due(
         &mut self,
-        now: &Progress,
         written: Result<Option<Position>>,
-        wait: Option<&mut TurnWait>,
+        wait: Option<&mut BatchWait>,
         backoff: &mut Backoff,
     ) {
         let position = match written {
@@ -190,7 +259,7 @@ impl Reporter {
                 tracing::debug!(%error, "release could not be reported, will retry");
                 if let Some(wait) = wait {
                     wait.announce(&format!(
-                        "release waits, because the request for a turn has failed: {error}"
+                        "release waits, because the request for a slot has failed: {error}"
                     ));
                 }
                 return backoff.wait().await;
@@ -198,37 +267,38 @@ impl Reporter {
         };
         backoff.reset();
 
-        // The report is due again when its lease is lost, or when the reader's standing changes.
+        // The report is due again when its lease is lost, or when the reader gets a slot.
         let lost = OptionFuture::from(self.session.as_ref().map(Session::lost));
-        let next = OptionFuture::from(
-            wait.map(|wait| Box::pin(wait.next(&now.version, position.as_ref(), &self.standing))),
-        );
-        let standing = tokio::select! {
+        let next = OptionFuture::from(wait.map(|wait| Box::pin(wait.next(position.as_ref()))));
+        self.has_slot = tokio::select! {
             Some(_) = lost => return,
-            Some(standing) = next => standing,
+            Some(has_slot) = next => has_slot,
             else => std::future::pending().await,
         };
-
-        if let Standing::Stopped { id, reason } = &standing
-            && standing != self.standing
-        {
-            self.stop.send_replace(now.version.clone());
-            (self.notice)(&format!(
-                "release stopped, because another reader rejected it; publish another release, \
-                 or roll back twice to try it again; reader={id:?} reason={reason:?}"
-            ));
-        }
-        self.standing = standing;
     }
 
     /// Writes a last report if others depend on it, and revokes the lease, which deletes the reports.
-    async fn close(mut self, last: Progress) {
-        // A turn would outlast its report, and the rejection that ends a program must reach the others.
-        let has_news = self.turns.is_some() || matches!(last.response, Response::Rejected { .. });
-        if has_news && self.session.as_ref().is_some_and(|session| session.check().is_ok()) {
-            self.standing = Standing::Waiting;
-            // If the write fails, the turn ends at its limit.
-            let _ = self.report(&Progress { phase: Phase::Settled, ..last }).await;
+    async fn close(mut self, mut last: Progress) {
+        // Some applications cannot start twice in one process, so the next one must begin with the earlier values.
+        let is_falling_back = last.phase == Phase::Checking && last.rejection.is_some();
+        if is_falling_back && last.releases.is_empty() {
+            last.outcome = Some(Outcome::Rejected);
+        }
+
+        if self.session.as_ref().is_some_and(|session| session.check().is_ok()) {
+            // A slot would outlast its report, and the rejection that ends a program must reach the others.
+            if self.restart.is_some() || last.rejection.is_some() {
+                self.has_slot = false;
+                let phase = if last.phase == Phase::Stopped { Phase::Stopped } else { Phase::Settled };
+                // If the write fails, the slot is free after its limit.
+                let _ = Box::pin(self.publish(&Progress { phase, ..last.clone() })).await;
+            }
+
+            let recorder = Recorder { is_leaving: self.restart.is_some(), ..self.recorder(&last) };
+            for status in last.statuses.pending().filter(|_| last.outcome == Some(Outcome::Accepted)) {
+                // If the write fails, the next process tries the release again.
+                let _ = Box::pin(recorder.record(status, Outcome::Accepted)).await;
+            }
         }
 
         if let Some(session) = self.session {
@@ -239,34 +309,25 @@ impl Reporter {
 
     /// Returns the report for the namespace at `index`, without a version.
     fn content(&self, progress: &Progress, index: usize) -> Report {
-        let (phase, response) = match &self.standing {
-            Standing::Waiting => (progress.phase, progress.response.clone()),
-            Standing::Granted => (Phase::Trial, Response::Pending),
-            Standing::Stopped { id, reason } => {
-                let reason = format!("stopped, because reader {id} rejected the release: {reason}");
-                (Phase::Stopped, Response::Rejected { reason, stops_release: false })
-            }
-        };
-
-        let mut report = Report {
+        let has_responded = progress.outcome.is_some() || progress.rejection.is_some();
+        Report {
             identity: self.identity.clone(),
             process: environment::process(),
             release: progress.releases.get(index).copied().unwrap_or(0),
-            revision: if response == Response::Pending { 0 } else { progress.revisions[index] },
-            phase,
-            trial: progress.trial,
-            turns: self.turns.map(Turns::terms),
+            revision: if has_responded { progress.revisions[index] } else { 0 },
+            rejection: progress
+                .rejection
+                .as_ref()
+                .map(|reason| reason.chars().take(REJECTION_CHARS_MAX).collect()),
+            phase: if self.has_slot { Phase::Checking } else { progress.phase },
+            check: progress.check,
+            restart: self.restart.map(RollingRestart::terms),
             ..Report::default()
-        };
-        if let Response::Rejected { reason, stops_release } = response {
-            report.rejection = Some(reason.chars().take(REJECTION_CHARS_MAX).collect());
-            report.stops_release = stops_release;
         }
-        report
     }
 
-    /// Writes the reports. Returns the place of the one that counts for turns, if the reader may write it.
-    pub async fn report(&mut self, progress: &Progress) -> Result<Option<Position>> {
+    /// Writes the reports. Returns the place of the one that counts for the queue, if the reader may write it.
+    async fn report(&mut self, progress: &Progress) -> Result<Option<Position>> {
         // The reader's own namespace is the last one with releases. It only extends the others.
         let Some(own_index) = self.namespaces.iter().rposition(|name| !is_plain(name)) else {
             return Ok(None);
@@ -294,8 +355,6 @@ impl Reporter {
             let mut report = self.content(progress, index);
             if index == own_index {
                 report.version.clone_from(&progress.version);
-                let namespaces = Proven::digest(&self.namespaces);
-                report.proven = Some(Proven { namespaces, releases: progress.proven.clone() });
             }
 
             // A key that ends with a slash and its lease would count as a lock.

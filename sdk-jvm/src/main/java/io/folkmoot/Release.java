@@ -16,7 +16,9 @@ import org.jspecify.annotations.Nullable;
  * @param message The publisher's description.
  * @param paths Paths of the changed items.
  * @param revision Revision of the store that contains the release.
+ * @param rejectedBy Id of the reader that has rejected it; else empty.
+ * @param reason That reader's reason.
  */
 public record Release(
         long number, ReleaseKind kind, String target, @Nullable Long timeMs, String author, String statedAuthor,
-        String message, List<String> paths, long revision) {}
+        String message, List<String> paths, long revision, ReleaseState state, String rejectedBy, String reason) {}

@@ -6,6 +6,6 @@ public enum Source {
     LIVE,
     /** The last accepted configuration on disk. */
     DISK_CACHE,
-    /** An older release that another reader runs, because this reader has rejected the newest one at its start. */
+    /** The stable release, because a newer one has failed or this reader has rejected it at its start. */
     FALLBACK
 }

@@ -131,7 +131,7 @@ private fun of(it: RawContender): Contender = Contender(of(it.key), of(it.owner)
 
 private fun of(it: RawRelease): Release = Release(
     it.number, ReleaseKind.valueOf(it.kind.name), it.target, it.timeMs, it.author, it.statedAuthor, it.message,
-    it.paths, it.revision,
+    it.paths, it.revision, ReleaseState.valueOf(it.state.name), it.rejectedBy, it.reason,
 )
 
 private fun of(it: RawItemChange): ItemChange = ItemChange(it.path, it.before, it.after)

@@ -11,59 +11,63 @@ import java.util.concurrent.LinkedBlockingQueue;
 import java.util.function.Consumer;
 
 /**
- * A reader whose first configuration is on trial while the application starts. The change callback blocks for that
+ * A reader whose first configuration is being tried while the application starts. The change callback blocks for that
  * time, so the SDK neither caches nor reports the configuration, and delivers no later one.
  */
 final class ConfigReader implements AutoCloseable {
     /** The verdict is the reason for a rejection, or empty. */
-    private record Trial(Map<String, Object> values, CompletableFuture<Optional<String>> verdict) {}
+    private record Attempt(Map<String, Object> values, CompletableFuture<Optional<String>> verdict) {}
 
-    /** An empty element follows the last trial. */
-    private final BlockingQueue<Optional<Trial>> trials = new LinkedBlockingQueue<>();
+    /** An empty element follows the last attempt. */
+    private final BlockingQueue<Optional<Attempt>> attempts = new LinkedBlockingQueue<>();
     private final CompletableFuture<ConfigWatch<Map<String, Object>>> opening;
     private final CompletableFuture<Void> abandoned = new CompletableFuture<>();
     private volatile Consumer<Map<String, Object>> callback = this::awaitVerdict;
-    private Trial trial;
+    private Attempt attempt;
 
     /** Waits for the first configuration, and throws the error of the SDK if there is none. */
     ConfigReader(ConfigBuilder<Map<String, Object>> builder) {
         opening = builder.onChange((old, values) -> callback.accept(values)).openAsync();
-        opening.whenComplete((watch, error) -> trials.add(Optional.empty()));
-        if (!awaitTrial()) {
+        opening.whenComplete((watch, error) -> attempts.add(Optional.empty()));
+        if (!awaitAttempt()) {
             awaitOpening();
         }
     }
 
-    /** Returns the configuration that is on trial. */
+    /** Returns the configuration that is being tried. */
     synchronized Map<String, Object> values() {
-        return trial.values();
+        return attempt.values();
     }
 
-    /** Returns whether an earlier configuration is on trial now. Otherwise, the reader has ended. */
+    /** Returns whether an earlier configuration is being tried now. Otherwise, the reader has ended. */
     synchronized boolean reject(String reason) {
-        trial.verdict().complete(Optional.of(reason));
-        return awaitTrial();
+        attempt.verdict().complete(Optional.of(reason));
+        return awaitAttempt();
     }
 
-    /** Ends the trial. {@code apply} receives the later configurations, and rejects one by throwing. */
+    /** Ends the attempt. {@code apply} receives the later configurations, and rejects one by throwing. */
     synchronized void accept(Consumer<Map<String, Object>> apply) {
         callback = apply;
-        trial.verdict().complete(Optional.empty());
-        trial = null;
+        attempt.verdict().complete(Optional.empty());
+        attempt = null;
         awaitOpening();
     }
 
-    /** Ends the reader without a verdict. The cache keeps an earlier rejection for the next start. */
+    /** Ends the reader without a verdict. After an earlier rejection, the SDK marks that release as failed. */
     synchronized void abandon() {
         opening.cancel(false);
         abandoned.complete(null);
-        trial = null;
+        attempt = null;
     }
 
-    /** Ends the reader, and rejects a configuration that is on trial. */
+    boolean isAbandoned() {
+        return abandoned.isDone();
+    }
+
+    /** Ends the reader, and rejects a configuration that is being tried. */
     @Override
     public synchronized void close() {
-        if (trial != null && reject("application has not started, see its log")) {
+        if (attempt != null && reject("application has not started, see its log")) {
             abandon();
         }
         opening.thenAccept(ConfigWatch::close);
@@ -71,7 +75,7 @@ final class ConfigReader implements AutoCloseable {
 
     private void awaitVerdict(Map<String, Object> values) {
         var verdict = new CompletableFuture<Optional<String>>();
-        trials.add(Optional.of(new Trial(values, verdict)));
+        attempts.add(Optional.of(new Attempt(values, verdict)));
 
         abandoned.thenRun(() -> verdict.complete(Optional.of("start was abandoned")));
         var reason = verdict.join();
@@ -80,14 +84,14 @@ final class ConfigReader implements AutoCloseable {
         }
     }
 
-    private boolean awaitTrial() {
+    private boolean awaitAttempt() {
         try {
-            trial = trials.take().orElse(null);
+            attempt = attempts.take().orElse(null);
         } catch (InterruptedException interrupt) {
             Thread.currentThread().interrupt();
             abandon();
         }
-        return trial != null;
+        return attempt != null;
     }
 
     private void awaitOpening() {

@@ -10,7 +10,10 @@ import java.util.List;
 import java.util.Map;
 import java.util.Objects;
 import java.util.Set;
+import java.util.UUID;
 import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.TimeUnit;
+import java.util.concurrent.locks.LockSupport;
 import kotlinx.serialization.json.Json;
 import kotlinx.serialization.json.JsonObject;
 import kotlinx.serialization.json.JsonPrimitive;
@@ -31,6 +34,9 @@ import org.springframework.util.ClassUtils;
 final class ConfigSource implements ApplicationListener<ApplicationEvent>, AutoCloseable {
     static final String NAME = "folkmoot";
 
+    private static final String START_LABEL = "spring-start";
+    private static final long WITHDRAWAL_NANOS = TimeUnit.SECONDS.toNanos(2);
+    private static final long POLL_NANOS = TimeUnit.MILLISECONDS.toNanos(20);
     private static final Log LOG = LogFactory.getLog(ConfigSource.class);
     private static final boolean HAS_SPRING_CLOUD = ClassUtils.isPresent(
             "org.springframework.cloud.context.scope.refresh.RefreshScope", ConfigSource.class.getClassLoader());
@@ -41,12 +47,12 @@ final class ConfigSource implements ApplicationListener<ApplicationEvent>, AutoC
     private final Client client;
     private final FolkmootProperties.Config options;
     private final List<String> profiles;
-    private final Rejections rejections;
+    /** Identifies the report of this instance. Instances may share their id. */
+    private final String start = Integer.toHexString(UUID.randomUUID().hashCode());
     /** The properties that Spring has requested before any bean existed, mostly for conditions. */
     private final Set<String> readEarly = ConcurrentHashMap.newKeySet();
     private volatile ConfigReader reader;
     private volatile Map<String, Object> values = Map.of();
-    private boolean hasTriedFallback;
 
     ConfigSource(ConfigurableApplicationContext context, Client client, FolkmootProperties.Config options) {
         this.context = context;
@@ -57,19 +63,11 @@ final class ConfigSource implements ApplicationListener<ApplicationEvent>, AutoC
         var defaults = List.of(context.getEnvironment().getDefaultProfiles());
         // Without a named profile, `spring.profiles.active` in the items applies.
         profiles = active.isEmpty() && !defaults.equals(List.of("default")) ? defaults : active;
-        rejections = new Rejections(options.extending(), profiles);
     }
 
     /** Adds the property source, with the configuration for the start. */
     void load() {
         reader = open();
-        var rejectedBy = rejections.find(client.config(options.namespace()));
-        hasTriedFallback = rejectedBy != Rejections.By.NONE;
-        if (rejectedBy == Rejections.By.OTHER_INSTANCES && !reader.reject("other instances have rejected it")) {
-            // There is no earlier release, so the newest one gets its chance.
-            reader = open();
-        }
-
         values = reader.values();
         var source = new MapPropertySource(NAME, values) {
             @Override
@@ -86,7 +84,7 @@ final class ConfigSource implements ApplicationListener<ApplicationEvent>, AutoC
     void checkBeforeBeansExist() {
         var check = BindingCheck.beforeStart(context);
         var faults = check.faults(values);
-        if (!faults.isEmpty() && !hasTriedFallback) {
+        if (!faults.isEmpty()) {
             boolean hasFallback = reader.reject(String.join("; ", faults));
             if (!hasFallback || check.faults(reader.values()).size() >= faults.size()) {
                 // The fault is not one of the newest release. Spring has the last word, and the better message.
@@ -106,7 +104,7 @@ final class ConfigSource implements ApplicationListener<ApplicationEvent>, AutoC
 
     @Override
     public void onApplicationEvent(ApplicationEvent event) {
-        // The trial ends before the runners, because a runner may never return.
+        // The health check period ends before the runners, because a runner may never return.
         if (event instanceof ApplicationStartedEvent started && started.getApplicationContext() == context) {
             reader.accept(this::apply);
         } else if (event instanceof ContextClosedEvent closed && closed.getApplicationContext() == context) {
@@ -118,13 +116,32 @@ final class ConfigSource implements ApplicationListener<ApplicationEvent>, AutoC
     public void close() {
         if (reader != null) {
             reader.close();
+            if (reader.isAbandoned()) {
+                awaitWithdrawal();
+            }
         }
         client.close();
     }
 
+    /** The reader marks the release as failed before it deletes its report, and needs the client for that. */
+    private void awaitWithdrawal() {
+        long deadline = System.nanoTime() + WITHDRAWAL_NANOS;
+        while (deadline - System.nanoTime() > 0 && hasReport()) {
+            LockSupport.parkNanos(POLL_NANOS);
+        }
+    }
+
+    private boolean hasReport() {
+        var reports = client.config(options.namespace()).readersAsync()
+                .orTimeout(WITHDRAWAL_NANOS, TimeUnit.NANOSECONDS)
+                .exceptionally(error -> List.of())
+                .join();
+        return reports.stream().anyMatch(report -> start.equals(report.labels().get(START_LABEL)));
+    }
+
     private ConfigReader open() {
         var labels = new HashMap<>(options.labels());
-        labels.putAll(rejections.labels());
+        labels.put(START_LABEL, start);
 
         var builder = client.config(options.namespace()).typed(ConfigSource::decode).asSpringProperties();
         builder.id(options.id()).labels(labels);

@@ -88,16 +88,19 @@ class ConfigTest extends WithApplications {
         var config = client.config("shop");
         long first = config.publish(Map.of("mode", "good"));
         String[] properties = {"folkmoot.config.namespace=shop", "logging.level.root=off"};
-        Supplier<?> mode = start(Strict.class, properties).getBean("mode", Supplier.class);
-        config.waitForReaders(first, null, false);
-
-        assertRejected("pool/size", "-1", "property=pool fields=[size]");
-        // With another profile, the instance has no report to go by, and must find the fault itself.
-        try (var other = start(Strict.class, "folkmoot.config.namespace=shop", "spring.profiles.active=eu")) {
-            assertEquals(0, other.getBean(Pool.class).size());
+        try (var context = start(Strict.class, properties)) {
+            assertEquals("good", context.getEnvironment().getProperty("mode"));
+            config.waitForReaders(first, null, false);
         }
+
+        // Nobody has tried this release, so the new instance must find the fault itself.
+        config.publish(Map.of("pool/size", "-1"));
+        var running = start(Strict.class, properties);
+        assertEquals(0, running.getBean(Pool.class).size());
+        Supplier<?> mode = running.getBean("mode", Supplier.class);
         eventually(() -> config.readers().size() == 1);
 
+        assertRejected("pool/size", "-2", "property=pool fields=[size]");
         config.rollback(1L, "");
         assertRejected("retries", "often", "property=retries");
         config.rollback(1L, "");

@@ -1,16 +1,15 @@
-//! Follows the reports of a namespace while a reader waits for its turn (CF-22).
+//! Follows the reports of a namespace while a reader waits for its slot (CF-22).
 
 use std::sync::Arc;
 
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-use super::turns::{Standing, TurnQueue, Turns};
+use super::batches::{BatchQueue, RollingRestart};
 use crate::client::Client;
 use crate::error::{ErrorKind, Result};
 use crate::kv::Keys;
 use crate::recipes::config::namespace::{READERS, key_of};
 use crate::recipes::config::releases::report::Reports;
-use crate::recipes::config::releases::writer::{Writer, writers};
 use crate::view::{PrefixView, REREAD_PAUSE, ViewEvent};
 
 /// The place of a reader's report.
@@ -20,60 +19,55 @@ pub(super) struct Position {
     pub revision: i64,
 }
 
-pub(super) struct TurnWait {
+pub(super) struct BatchWait {
     client: Client,
-    turns: Turns,
+    restart: RollingRestart,
     notice: fn(&str),
     view: Option<PrefixView>,
-    queue: TurnQueue,
+    queue: BatchQueue,
     /// End of the random delay. A later release does not move it, so frequent releases cannot starve the reader.
     delayed_until: Option<Instant>,
     is_announced: bool,
 }
 
-impl TurnWait {
-    pub fn new(client: Client, turns: Turns, notice: fn(&str)) -> Self {
+impl BatchWait {
+    pub fn new(client: Client, restart: RollingRestart, notice: fn(&str)) -> Self {
         Self {
             client,
-            turns,
+            restart,
             notice,
             view: None,
-            queue: TurnQueue::default(),
+            queue: BatchQueue::default(),
             delayed_until: None,
             is_announced: false,
         }
     }
 
-    /// Waits until the reader must report again, and returns the standing to report. `position` is `None` for a reader
+    /// Waits until the reader must report again, and returns whether it has a slot. `position` is `None` for a reader
     /// that cannot report. May be dropped and called again.
-    pub async fn next(
-        &mut self,
-        version: &str,
-        position: Option<&Position>,
-        reported: &Standing,
-    ) -> Standing {
+    pub async fn next(&mut self, position: Option<&Position>) -> bool {
         if let Some(position) = position {
-            match self.follow(version, position, reported).await {
-                Ok(standing) => return standing,
+            match self.follow(position).await {
+                Ok(has_slot) => return has_slot,
                 // A reader that may not read the reports falls back to the random delay.
                 Err(error) if error.kind() == ErrorKind::PermissionDenied => {}
                 Err(error) => {
                     self.announce(&format!("release waits, because the reports are unreadable: {error}"));
                     tokio::time::sleep(REREAD_PAUSE).await;
-                    return reported.clone();
+                    return false;
                 }
             }
         }
 
-        let delay = self.turns.delay_max().mul_f64(rand::random());
+        let delay = self.restart.delay_max().mul_f64(rand::random());
         if !delay.is_zero() {
             self.announce(&format!(
-                "reader cannot report, so it takes no turn and applies the change after a random delay; delay={delay:.1?}"
+                "reader cannot report, so it joins no batch and applies the change after a random delay; delay={delay:.1?}"
             ));
         }
         let until = *self.delayed_until.get_or_insert(Instant::now() + delay);
         sleep_until(until).await;
-        Standing::Granted
+        true
     }
 
     /// Shows the first reason for this wait.
@@ -84,9 +78,9 @@ impl TurnWait {
         }
     }
 
-    /// Follows the reports until the reader must report again, and returns the standing to report. Decides only once
+    /// Follows the reports until the reader must report again, and returns whether it has a slot. Decides only once
     /// the view contains the reader's own report at `position`.
-    async fn follow(&mut self, version: &str, position: &Position, reported: &Standing) -> Result<Standing> {
+    async fn follow(&mut self, position: &Position) -> Result<bool> {
         if self.view.is_none() {
             let prefix = key_of(&position.namespace, READERS);
             let reports = Arc::new(Reports { prefix_bytes: prefix.len() });
@@ -96,21 +90,16 @@ impl TurnWait {
         }
 
         loop {
-            self.judge_objections(version).await;
-
             let now = Instant::now();
             let has_caught_up = self
                 .view
                 .as_ref()
                 .is_some_and(|view| !view.is_stale() && view.revision() >= position.revision);
             if has_caught_up {
-                match self.queue.standing(version, position.revision, self.turns.percent, now) {
-                    // A stopped reader has left the queue, so it must report as waiting before it gets a turn.
-                    Standing::Granted if *reported != Standing::Waiting => return Ok(Standing::Waiting),
-                    standing if standing != *reported => return Ok(standing),
-                    Standing::Waiting => self.announce("new release waits for this reader's turn"),
-                    _ => {}
+                if self.queue.has_slot(position.revision, self.restart.percent, now) {
+                    return Ok(true);
                 }
+                self.announce("new release waits for this reader's batch");
             }
 
             let view = self.view.as_mut().expect("was opened above");
@@ -123,21 +112,10 @@ impl TurnWait {
                 // Positions from before a restore mean nothing after it.
                 ViewEvent::Reset => {
                     self.view = None;
-                    self.queue = TurnQueue::default();
-                    return Ok(Standing::Waiting);
+                    self.queue = BatchQueue::default();
+                    return Ok(false);
                 }
                 ViewEvent::Stale | ViewEvent::Fresh => {}
-            }
-        }
-    }
-
-    /// Decides on each report that rejects `version`. A rejection stops the release, unless the store shows that its
-    /// user has lost the right to report (CF-18).
-    async fn judge_objections(&mut self, version: &str) {
-        while let Some((key, revision)) = self.queue.objection(version) {
-            match writers(&self.client, &[(key.clone(), revision)]).await.as_deref() {
-                Ok([Writer::User { is_revoked: true, .. }]) => self.queue.dismiss(&key),
-                _ => self.queue.uphold(&key),
             }
         }
     }

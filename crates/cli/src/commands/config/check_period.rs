@@ -15,24 +15,22 @@ use crate::commands::health_check::HealthCheckArgs;
 use crate::failure::Result;
 use crate::values::{duration, duration_or_zero};
 
-/// Shorter than for the registry, so that a check which begins to fail does so within the trial.
+/// Shorter than for the registry, so that a check which begins to fail does so within the health check period.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Assumed time until a health check passes.
 const START_TYPICAL: Duration = Duration::from_secs(10);
-/// Time after which a failure counts as lasting.
-const FAILURE_REPEAT: Duration = Duration::from_secs(5);
 
 /// Whether the command works, or else the reason.
 pub(super) type Verdict = std::result::Result<(), String>;
 
 #[derive(Args)]
-#[command(next_help_heading = "Trial (a release is rejected unless the command passes it)")]
+#[command(next_help_heading = "Health check period (a release is rejected unless the command passes it)")]
 #[command(mut_arg("check_http", |arg| arg.value_name("URL").help("Up on status 2xx")))]
 #[command(mut_arg("check_command", |arg| arg.help("Up on exit status 0; split at spaces, and run without a shell")))]
 #[command(mut_arg("check_interval", |arg| arg.help("Time between two checks, at least 1s [default: 1s]")))]
 #[command(mut_arg("check_failures", |arg| arg.help("Failures in a row after which the command is down [default: 3]")))]
 #[command(mut_arg("check_successes", |arg| arg.help("Successes in a row after which the command is up again [default: 1]")))]
-pub(super) struct TrialArgs {
+pub(super) struct CheckPeriodArgs {
     /// Time for which the command must run, from its first successful health check if it has one
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = duration_or_zero)]
     min_uptime: Duration,
@@ -43,8 +41,9 @@ pub(super) struct TrialArgs {
     check: HealthCheckArgs,
 }
 
-impl TrialArgs {
-    /// Returns the rules of a trial. A health check that is a command runs without the withheld credentials.
+impl CheckPeriodArgs {
+    /// Returns the rules of a health check period. A health check that is a command runs without the withheld
+    /// credentials.
     ///
     /// # Errors
     /// A usage error if the health check is malformed.
@@ -59,7 +58,8 @@ impl TrialArgs {
             words.splice(..0, without_credentials);
         }
 
-        // A command that exits with 1 during a slow start is degraded, and one success must still pass the trial.
+        // A command that exits with 1 during a slow start is degraded, and one success must still pass the health check
+        // period.
         let defaults = Schedule { interval: CHECK_INTERVAL, successes: 1, ..Schedule::default() };
         let schedule = self.check.schedule(defaults);
 
@@ -115,7 +115,7 @@ impl CheckState {
 }
 
 impl Rules {
-    /// Returns the usual duration of a trial.
+    /// Returns the usual duration of a health check period.
     pub fn typical(&self) -> Duration {
         if self.probe.is_none() {
             return self.min_uptime;
@@ -124,8 +124,9 @@ impl Rules {
         until_healthy.saturating_add(self.min_uptime)
     }
 
-    /// Begins the trial of a command that has just started. Results of earlier checks do not count for it.
-    pub fn begin(&self) -> Trial {
+    /// Begins the health check period of a command that has just started. Results of earlier checks do not count for
+    /// it.
+    pub fn begin(&self) -> CheckPeriod {
         let (verdict, verdicts) = watch::channel(None);
         let is_up = self.probe.is_none();
         let has_been_up = is_up && self.min_uptime.is_zero();
@@ -138,7 +139,7 @@ impl Rules {
         task.spawn(async move {
             tokio::join!(rules.check(&check_sender), rules.judge(check_receiver, &verdict));
         });
-        Trial { verdicts, check, _task: task }
+        CheckPeriod { verdicts, check, _task: task }
     }
 
     /// Runs the health check for ever, and publishes each result in `state`. Returns at once if there is no check.
@@ -204,31 +205,21 @@ impl Rules {
 }
 
 /// The verdicts about one start of the command. The health check continues after the first, until this is dropped.
-pub(super) struct Trial {
+pub(super) struct CheckPeriod {
     verdicts: watch::Receiver<Option<Verdict>>,
     check: watch::Receiver<CheckState>,
     _task: JoinSet<()>,
 }
 
-impl Trial {
+impl CheckPeriod {
     /// Returns whether the first verdict has been reached.
     pub fn is_decided(&self) -> bool {
         self.verdicts.borrow().is_some()
     }
 
-    /// Returns whether the health check has passed since the start, or the trial demands nothing.
+    /// Returns whether the health check has passed since the start, or the period demands nothing.
     pub fn has_been_healthy(&self) -> bool {
         self.check.borrow().has_been_up
-    }
-
-    /// Returns the present verdict after a pause if it is a failure, and otherwise never.
-    pub fn lasting_failure(&self) -> impl Future<Output = Verdict> + use<> {
-        let verdict = self.verdicts.borrow().clone();
-        async move {
-            let Some(Err(reason)) = verdict else { return std::future::pending().await };
-            sleep(FAILURE_REPEAT).await;
-            Err(reason)
-        }
     }
 
     /// Makes [`Self::next`] return the last verdict again, if there is one.

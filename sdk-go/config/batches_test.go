@@ -10,17 +10,17 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 )
 
-var oneAtATime = WithTurns(Turns{Percent: 1, Limit: time.Hour})
+var oneAtATime = WithRollingRestart(RollingRestart{Percent: 1, Limit: time.Hour})
 
 func TestCF22_TheFirstFailureStopsAReleaseUntilItsRetry(t *testing.T) {
 	w := newWorld(t)
 	outcomes := make(chan error, 1)
 	w.run("config set shop size 1")
-	first := w.watch("a", oneAtATime, manualTrials(outcomes))
+	first := w.watch("a", oneAtATime, manualChecks(outcomes))
 	w.run("config set shop size 2")
-	w.awaitReport("a", phaseTrial, 1)
+	w.awaitReport("a", phaseChecking, 1)
 
-	// The only turn is taken, so a new reader begins with the previous release.
+	// The only slot is taken, so a new reader begins with the previous release.
 	second := w.watch("b", oneAtATime, WithOnChange(refuseBadSize))
 	w.awaitReport("b", phaseWaiting, 1)
 	outcomes <- errors.New("disk is full")
@@ -30,21 +30,24 @@ func TestCF22_TheFirstFailureStopsAReleaseUntilItsRetry(t *testing.T) {
 	first.Retry()
 	w.awaitSize(first, 2)
 	outcomes <- nil
+	w.awaitReport("a", phaseSettled, 2)
+	equal(t, second.Current().Size, 1)
+	w.run("config retry shop")
 	w.awaitSize(second, 2)
 
 	outcomes <- nil
 	w.run("config set shop size 3 --wait --min-readers 2")
 }
 
-func TestCF22_GoAndTheCommandLineTakeTheSameTurns(t *testing.T) {
+func TestCF22_GoAndTheCommandLineShareTheirBatches(t *testing.T) {
 	w := newWorld(t)
 	outcomes := make(chan error, 1)
 	// Both compute the version from the JSON of the paths.
 	w.run("config set shop", "a<b.yaml", "{}")
 	w.run("config set shop size 1")
-	w.watch("go", oneAtATime, manualTrials(outcomes))
+	w.watch("go", oneAtATime, manualChecks(outcomes))
 	w.run("config set shop size 2")
-	w.awaitReport("go", phaseTrial, 2)
+	w.awaitReport("go", phaseChecking, 2)
 
 	w.startRustReader()
 	w.awaitReport("rust", phaseWaiting, 2)
@@ -55,24 +58,41 @@ func TestCF22_GoAndTheCommandLineTakeTheSameTurns(t *testing.T) {
 	w.run("config set shop size 3 --wait --min-readers 2")
 }
 
-func TestCF4_AReaderInTurnsTriesThePredecessorOfAnUntriedRelease(t *testing.T) {
+func TestCF26_AForgedStateKeyDoesNotBringBackAnOlderRelease(t *testing.T) {
 	w := newWorld(t)
 	w.run("config set shop size 1")
-	w.watch("without-trials")
-	w.run("config set shop size 13 --wait")
-	w.expectStart(w.watch("a", oneAtATime, WithOnChange(refuseBadSize)), Fallback, 1)
+	w.watch("a")
+	w.run("config set shop size 2 --wait")
+
+	w.run("put config/shop/head.state", `{"failure":{"reader":"eve"}}`)
+	w.expectStart(w.watch("b"), Live, 2)
 }
 
-// reportAt returns the report of a reader whose turn takes at most a second.
+func TestCF26_AFailedPlainPutStopsTheCommandLineToo(t *testing.T) {
+	w := newWorld(t)
+	outcomes := make(chan error, 1)
+	cache := t.TempDir()
+	w.run("config set shop size 1")
+	w.watch("go", oneAtATime, WithCacheDir(cache), manualChecks(outcomes))
+
+	outcomes <- errors.New("disk is full")
+	w.run("put config/shop/items/size 2")
+	w.eventually("the failure", func() bool { return w.run("get config/shop/head.state") != "" })
+
+	w.startRustReader("--cache-dir", cache)
+	contains(t, *w.awaitReport("rust", phaseStopped, 1).Rejection, "disk is full")
+}
+
+// reportAt returns the report of a reader whose slot takes at most a second.
 func reportAt(revision, reader int, step phase) *mvccpb.KeyValue {
 	id := strconv.Itoa(reader)
-	entry := report{identity: identity{id, map[string]string{}}, Phase: step, Version: "v", Turns: &turnTerms{1, 1000}}
+	entry := report{identity: identity{id, map[string]string{}}, Phase: step, Version: "v", Restart: &batchTerms{1, 1000}}
 	return &mvccpb.KeyValue{Key: []byte(id), Value: encode(entry), Lease: 1, ModRevision: int64(revision)}
 }
 
-func TestCF22_ReadersThatLagInAnyWayKeepToTheirShareAndAllGetATurn(t *testing.T) {
+func TestCF22_ReadersThatLagInAnyWayKeepToTheirShareAndAllGetASlot(t *testing.T) {
 	type simulated struct {
-		queue    *turnQueue
+		queue    *batchQueue
 		phase    phase
 		position int
 		seen     int
@@ -91,11 +111,11 @@ func TestCF22_ReadersThatLagInAnyWayKeepToTheirShareAndAllGetATurn(t *testing.T)
 			readers[index].position = len(log)
 		}
 		for index := range readers {
-			readers[index].queue = newTurnQueue()
+			readers[index].queue = newBatchQueue()
 			enter(index, phaseSettled)
 		}
 
-		var onTrial, done int
+		var checking, done int
 		for range steps {
 			index := random.IntN(len(readers))
 			switch r := &readers[index]; {
@@ -105,34 +125,34 @@ func TestCF22_ReadersThatLagInAnyWayKeepToTheirShareAndAllGetATurn(t *testing.T)
 				r.seen++
 			case r.phase == phaseSettled:
 				enter(index, phaseWaiting)
-			case r.phase == phaseTrial:
+			case r.phase == phaseChecking:
 				enter(index, phaseSettled)
 				r.isDone = true
-				onTrial--
+				checking--
 				done++
 			case r.seen < r.position:
-			case r.queue.standing("v", int64(r.position), percent, time.Unix(1, 0)).state == turnGranted:
-				enter(index, phaseTrial)
-				onTrial++
+			case r.queue.hasSlot(int64(r.position), percent, time.Unix(1, 0)):
+				enter(index, phaseChecking)
+				checking++
 			}
-			if onTrial > 1 && onTrial*allPercent > len(readers)*percent {
-				t.Fatalf("too many trials seed=%d", seed)
+			if checking > 1 && checking*allPercent > len(readers)*percent {
+				t.Fatalf("batch is too large seed=%d", seed)
 			}
 		}
 		equal(t, done, len(readers))
 	}
 }
 
-func TestCF22_AVanishedReaderKeepsItsTurnUntilItsLimit(t *testing.T) {
+func TestCF22_AVanishedReaderKeepsItsSlotUntilItsLimit(t *testing.T) {
 	start := time.Unix(1, 0)
-	queue := newTurnQueue()
-	queue.put(reportAt(1, 0, phaseTrial))
+	queue := newBatchQueue()
+	queue.put(reportAt(1, 0, phaseChecking))
 	queue.put(reportAt(2, 1, phaseWaiting))
 	queue.remove("0")
 
-	equal(t, queue.standing("v", 2, 1, start).state, turnWaiting)
-	equal(t, queue.standing("v", 2, 1, start.Add(time.Second-1)).state, turnWaiting)
+	equal(t, queue.hasSlot(2, 1, start), false)
+	equal(t, queue.hasSlot(2, 1, start.Add(time.Second-1)), false)
 	deadline := queue.nextDeadline(start)
 	equal(t, deadline.Sub(start).Round(time.Second), time.Second)
-	equal(t, queue.standing("v", 2, 1, deadline).state, turnGranted)
+	equal(t, queue.hasSlot(2, 1, deadline), true)
 }

@@ -1,0 +1,182 @@
+//! Writes a reader's outcome to the state of its release, by compare-and-swap (CF-26).
+
+use std::time::Duration;
+
+use tokio::time::sleep;
+
+use super::status::{Status, Statuses};
+use crate::client::Client;
+use crate::error::{Error, ErrorKind, Result};
+use crate::kv::{Compare, Delete, Get, Is, Keys, Put, Txn};
+use crate::recipes::config::namespace::{HEAD, READERS, key_of};
+use crate::recipes::config::releases::ledger::{self, Failure};
+use crate::recipes::config::releases::readers::counting_report;
+use crate::recipes::config::releases::report::{CheckKind, Phase, Report};
+use crate::recipes::config::releases::states::{Findings, REASON_CHARS_MAX, Track};
+use crate::recipes::config::rules::{self, Decision, Evidence, Outcome, ReleaseState};
+
+/// In a namespace with up to this many readers, each reads the reports as soon as it has accepted a release.
+const FEW_READERS: i64 = 32;
+/// A reader reads the reports again within this time for each reader, so all together do it about twice a second.
+const PAUSE_PER_READER: Duration = Duration::from_secs(1);
+const ATTEMPTS_MAX: usize = 8;
+
+/// Records the outcome of one configuration in one reader.
+pub(super) struct Recorder<'a> {
+    pub client: Client,
+    pub id: String,
+    /// The lease of the reader's own report, or 0.
+    pub lease: i64,
+    pub statuses: &'a Statuses,
+    pub version: &'a str,
+    /// The reason for a failure.
+    pub reason: &'a str,
+    pub is_leaving: bool,
+}
+
+impl Recorder<'_> {
+    /// Blames the last change if it is a pending release that this reader may decide, and else its own namespace.
+    pub async fn record_failure(&self, outcome: Outcome) -> Result<()> {
+        let (Some(latest), Some(own)) = (self.statuses.latest(), self.statuses.0.last()) else {
+            return Ok(());
+        };
+        if self.statuses.failure(self.version).is_some() {
+            return Ok(());
+        }
+
+        if latest != own && latest.state == ReleaseState::Pending {
+            match self.record(latest, outcome).await {
+                Err(error) if error.kind() == ErrorKind::PermissionDenied => {}
+                result => return result,
+            }
+        }
+        self.record(own, outcome).await
+    }
+
+    /// Tries once to mark a release as stable, unless too many readers would read all reports at the same moment.
+    pub async fn record_success(&self, status: &Status) -> Result<()> {
+        if self.count_readers(status).await > FEW_READERS {
+            return Ok(());
+        }
+        self.record(status, Outcome::Accepted).await
+    }
+
+    async fn count_readers(&self, status: &Status) -> i64 {
+        let count = self.client.get(Get::new(report_keys(status)).count_only()).await;
+        count.map_or(1, |response| response.count.max(1))
+    }
+
+    /// Keeps trying to mark a release as stable, because the last reader that it waits for may die without a word.
+    /// Ends only if the reader may not do that, so drop the future when the status changes.
+    pub async fn keep_recording_success(&self, status: &Status) {
+        loop {
+            let readers = self.count_readers(status).await;
+            sleep(PAUSE_PER_READER.mul_f64(readers as f64 * rand::random::<f64>())).await;
+
+            match self.record(status, Outcome::Accepted).await {
+                Err(error) if matches!(error.kind(), ErrorKind::PermissionDenied | ErrorKind::Closed) => {
+                    return;
+                }
+                Err(error) => tracing::debug!(%error, "release could not be marked as stable, will retry"),
+                Ok(()) => {}
+            }
+        }
+    }
+
+    /// Applies the rules to one state key. Does nothing if the head has changed, which the reader is about to receive.
+    pub async fn record(&self, status: &Status, outcome: Outcome) -> Result<()> {
+        let head_key = key_of(&status.namespace, HEAD);
+        let state_key = status.state_key();
+        let if_same_head =
+            || Txn::new().when(Compare::mod_revision(head_key.clone(), Is::Equal, status.head_revision));
+
+        for _ in 0..ATTEMPTS_MAX {
+            let read = self.client.commit(if_same_head().and_then(Get::new(state_key.clone()))).await?;
+            let Some(found) = read.get(0) else { return Ok(()) };
+            let kv = found.first();
+            let mut findings = Findings::read(kv);
+
+            let is_from_publisher = kv.is_some_and(|kv| kv.create_revision <= status.head_revision);
+            let is_open = is_from_publisher && status.state != ReleaseState::Stable;
+            let state = match &findings.failure {
+                Some(failure) if failure.version == self.version => ReleaseState::Failed,
+                failure => rules::state(is_open, failure.is_some()),
+            };
+            // A rejection counts whatever the others do, so it need not wait for their reports.
+            let is_awaited = outcome == Outcome::Rejected || self.is_awaited(status, &findings).await?;
+            let evidence = Evidence { state, outcome, is_awaited, is_leaving: self.is_leaving };
+
+            let written_at = kv.map_or(0, |kv| kv.mod_revision);
+            let txn = if_same_head().when(Compare::mod_revision(state_key.clone(), Is::Equal, written_at));
+            let txn = match evidence.decide() {
+                None => return Ok(()),
+                Some(Decision::MarkStable) => txn
+                    .when(Compare::create_revision(report_keys(status), Is::Less, read.header.revision + 1))
+                    .and_then(Delete::new(state_key.clone())),
+                Some(Decision::RecordPass) => {
+                    findings.add_pass(&self.id);
+                    txn.and_then(Put::new(state_key.clone(), ledger::encode(&findings)))
+                }
+                Some(Decision::RecordFailure) => {
+                    let reason = self.reason.chars().take(REASON_CHARS_MAX).collect();
+                    findings.failure =
+                        Some(Failure { reader: self.id.clone(), reason, version: self.version.into() });
+                    txn.and_then(Put::new(state_key.clone(), ledger::encode(&findings)))
+                }
+            };
+            if self.client.commit(txn).await?.succeeded {
+                return Ok(());
+            }
+        }
+        Err(Error::new(ErrorKind::Unavailable, "other readers keep changing the state of the release"))
+    }
+
+    /// Returns whether another reader of the release has yet to accept it.
+    async fn is_awaited(&self, status: &Status, findings: &Findings) -> Result<bool> {
+        if findings.has_enough_passes() {
+            return Ok(false);
+        }
+        let table = self.client.config(&status.namespace).report_table().await?;
+        let others = table.values().filter(|kv| kv.lease != self.lease);
+        let mut reports = others.filter_map(|kv| counting_report(kv, status.changed_at));
+        Ok(table.is_partial || reports.any(|(report, _)| awaits(&report, status, findings)))
+    }
+}
+
+fn report_keys(status: &Status) -> Keys {
+    Keys::prefix(key_of(&status.namespace, READERS))
+}
+
+/// Returns whether a reader receives the release, and has yet to accept it.
+fn awaits(report: &Report, status: &Status, findings: &Findings) -> bool {
+    let identity = &report.identity;
+    let rollout = status.rollout.as_ref();
+    let is_selected =
+        rollout.is_some_and(|rollout| rollout.selects(&status.namespace, &identity.id, &identity.labels));
+    if is_selected != (status.track == Track::Rollout) {
+        return false;
+    }
+    if status.state == ReleaseState::Stable {
+        return report.phase == Phase::Waiting;
+    }
+
+    let repeats_pass =
+        report.check_kind() == Some(CheckKind::RepeatsNewest) && findings.has_passed(&identity.id);
+    let has_never_worked =
+        report.release == 0 && report.phase == Phase::Settled && report.rejection.is_some();
+    report.release != status.release && !repeats_pass && !has_never_worked
+}
+
+/// Returns whether the store has a failure that the reader has not received yet.
+pub(super) async fn has_unseen_failure(client: &Client, statuses: &Statuses) -> Result<bool> {
+    for status in &statuses.0 {
+        let failure = match client.get(status.state_key()).await {
+            Err(error) if error.kind() == ErrorKind::PermissionDenied => None,
+            response => Findings::read(response?.first()).failure,
+        };
+        if failure.is_some() && failure != status.findings.failure {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}

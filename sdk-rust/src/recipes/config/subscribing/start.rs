@@ -1,0 +1,200 @@
+//! Finds the first configuration of a process (CF-4, CF-6, CF-22).
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde::de::DeserializeOwned;
+use tokio::time::timeout;
+
+use super::builder::Source;
+use super::feed::{Feed, Received};
+use super::reader::Loaded;
+use super::reporter::Reporter;
+use super::task::{Candidate, ConfigTask, Earlier};
+use crate::backoff::Backoff;
+use crate::error::{Error, ErrorKind, Result};
+use crate::recipes::config::formats::tree::Items;
+use crate::recipes::config::rules::{self, Choice, ReleaseState};
+
+/// Time for reading the stable release, also through a short outage.
+const STABLE_READ_MAX: Duration = Duration::from_secs(10);
+
+/// The state with which a reader begins.
+pub(super) struct Start<T> {
+    pub feed: Feed,
+    /// `None` for a reader that does not report. It may already have claimed a slot.
+    pub reporter: Option<Reporter>,
+    /// `None` if the store has not responded.
+    pub received: Option<Received>,
+    pub first: First<T>,
+}
+
+/// The first configuration of a process.
+pub(super) struct First<T> {
+    pub candidate: Candidate<T>,
+    /// Whether it is known to work, and so takes no slot in a batch.
+    pub is_routine: bool,
+    /// The values to try if it fails. They are read in advance, because the store may be away by then.
+    pub earlier: VecDeque<Earlier>,
+}
+
+impl<T: DeserializeOwned + Send + Sync + 'static> ConfigTask<T> {
+    fn feed(&self) -> Feed {
+        Feed::new(self.client.clone(), self.namespaces.clone(), self.identity.clone(), self.debounce)
+    }
+
+    /// Returns the start of a forked child, with the configuration of its parent.
+    pub fn resume(&self, loaded: Arc<Loaded<T>>) -> Start<T> {
+        let is_routine = loaded.source != Source::Live;
+        let first =
+            First { candidate: Candidate::new(loaded, Vec::new()), is_routine, earlier: VecDeque::new() };
+        Start { feed: self.feed(), reporter: Reporter::new(self), received: None, first }
+    }
+
+    /// Connects to the store, and finds the first configuration.
+    pub async fn start(&self, initial_timeout: Duration) -> Result<Start<T>> {
+        let mut feed = self.feed();
+        let mut reporter = Reporter::new(self);
+        let endpoints = self.client.connections()?.endpoints().join(",");
+        let connected = timeout(initial_timeout, feed.connect()).await.unwrap_or_else(|_| {
+            let text = format!("no response from the store initial_timeout={initial_timeout:?}");
+            Err(Error::new(ErrorKind::Unavailable, text).at(&endpoints))
+        });
+
+        let first = match &connected {
+            Ok(newest) => Box::pin(self.choose(newest, reporter.as_mut(), initial_timeout)).await?,
+            Err(error) => self.without_store(error).await.ok_or_else(|| error.clone())?,
+        };
+        if !self.confirms_manually {
+            self.store(&first.candidate);
+        }
+        Ok(Start { feed, reporter, received: connected.ok(), first })
+    }
+
+    /// Returns the cached configuration, unless the store has refused the client.
+    async fn without_store(&self, error: &Error) -> Option<First<T>> {
+        if !error.is_temporary()
+            && !matches!(error.kind(), ErrorKind::ClusterReset | ErrorKind::InvalidConfig)
+        {
+            return None;
+        }
+        let candidate = self.load_earlier(self.cached()?.into()).await?;
+        (self.notice)(&format!("using the cached configuration: {error}"));
+        Some(First { candidate, is_routine: true, earlier: VecDeque::new() })
+    }
+
+    /// Returns the first valid configuration in the order of the rules, or else the error of the newest one.
+    async fn choose(
+        &self,
+        newest: &Received,
+        reporter: Option<&mut Reporter>,
+        time_limit: Duration,
+    ) -> Result<First<T>> {
+        let live = self.load(newest, None).await;
+        let cached = self.cached();
+        let has_cache = cached.is_some();
+        let has_passed_here =
+            cached.as_ref().is_some_and(|cached| cached.has_passed_check && cached.layers == newest.layers);
+        let mut cache = cached.filter(|cached| cached.layers != newest.layers).map(Earlier::from);
+
+        let id = self.identity.as_ref().map_or("", |identity| &identity.id);
+        let start = rules::Start {
+            state: newest.state(),
+            has_passed: has_passed_here
+                || newest.statuses.latest().is_some_and(|latest| latest.findings.has_passed(id)),
+            has_other_cache: cache.is_some(),
+        };
+
+        // A job gets one try, and a reader that confirms nothing cannot fail later.
+        let has_failed = start.state == ReleaseState::Failed;
+        let may_need_stable = has_failed || (!self.is_once && (self.confirms_manually || live.is_err()));
+        let mut stable = if may_need_stable { self.stable(newest).await } else { None };
+        // Equal values get only one try.
+        stable.take_if(|stable| cache.as_ref().is_some_and(|cache| cache.layers == stable.layers));
+
+        let order = if self.begins_with_cache && has_cache {
+            // The application is still running with the cached values, and gets others only in its batch.
+            let running = if cache.is_some() { Choice::Cache } else { Choice::Newest };
+            [running, Choice::Stable, Choice::Newest]
+        } else if let Some(reporter) = reporter.filter(|_| live.is_ok() && !has_failed && start.needs_slot())
+        {
+            // If the reports are unreadable, a needless restart is the smaller harm.
+            let has_slot = matches!(timeout(time_limit, reporter.claim_slot(newest)).await, Ok(Ok(true)));
+            start.order(!has_slot)
+        } else {
+            start.order(false)
+        };
+
+        let earlier = order.iter().filter_map(|choice| match choice {
+            Choice::Newest => None,
+            Choice::Stable => stable.take(),
+            Choice::Cache => cache.take(),
+        });
+        let mut earlier: VecDeque<_> = earlier.collect();
+
+        if (order[0] != Choice::Newest || live.is_err())
+            && let Some(candidate) = self.next_earlier(&mut earlier).await
+        {
+            let reason = match (&live, newest.stop_reason()) {
+                (Err(error), _) => error.to_string(),
+                (Ok(_), Some(reason)) => reason,
+                (Ok(_), None) => "the newest release waits for this reader's batch".to_owned(),
+            };
+            (self.notice)(&format!("using {}: {reason}", candidate.describe()));
+            return Ok(First { candidate, is_routine: true, earlier });
+        }
+        Ok(First { candidate: live?, is_routine: !start.needs_slot(), earlier })
+    }
+
+    /// Like [`Self::read_stable`], but outlasts a short outage, and shows the reason for a failure.
+    async fn stable(&self, newest: &Received) -> Option<Earlier> {
+        let attempts = async {
+            let mut backoff = Backoff::default();
+            loop {
+                match self.read_stable(newest).await {
+                    Err(error) if error.is_temporary() => backoff.wait().await,
+                    result => return result,
+                }
+            }
+        };
+
+        let failure = match timeout(STABLE_READ_MAX, attempts).await {
+            Ok(Ok(stable)) => return stable,
+            Ok(Err(error)) => error.to_string(),
+            Err(elapsed) => elapsed.to_string(),
+        };
+        (self.notice)(&format!("cannot read the stable release: {failure}"));
+        None
+    }
+
+    /// Reads the stable release of each namespace that has one. Returns `None` if that leaves the newest items, or
+    /// none.
+    async fn read_stable(&self, newest: &Received) -> Result<Option<Earlier>> {
+        let mut stable = Earlier {
+            layers: newest.layers.clone(),
+            releases: newest.releases.clone(),
+            revision: 0,
+            source: Source::Fallback,
+        };
+        for (index, namespace) in self.namespaces.iter().enumerate() {
+            let status = newest.statuses.0.iter().find(|status| status.namespace == *namespace);
+            let Some(release) = status.and_then(|status| status.fallback) else { continue };
+
+            let config = self.client.config(namespace);
+            let snapshot = config.snapshot().await?;
+            let manifest = snapshot.manifest(release)?;
+            // The application would take the mask for the secret.
+            if snapshot.ledger.is_purged(release) {
+                return Err(config.refusal("its secrets were purged"));
+            }
+
+            stable.layers.insert(namespace.clone(), config.values(&snapshot, manifest).await?);
+            stable.releases[index] = release;
+            stable.revision = stable.revision.max(snapshot.ledger.0[&release].revision);
+        }
+
+        let is_useful = stable.layers != newest.layers && !stable.layers.values().all(Items::is_empty);
+        Ok(is_useful.then_some(stable))
+    }
+}
