@@ -45,7 +45,8 @@ nav:
           - Encrypt secrets: secrets.md
           - Require approval: approval.md
           - Variables and templates: templates.md
-          - Restart instances in turn: turns.md
+          - Stable and failed releases: release-states.md
+          - Rolling restarts: rolling-restarts.md
       - Coordinate work:
           - Choose a recipe: choosing.md
           - Elect a leader: leaders.md
