@@ -135,7 +135,7 @@ func (r *reporter) claimSlot(ctx context.Context, newest *received) bool {
 	if position == 0 {
 		return true
 	}
-	reports, err := readReports(ctx, r.store, r.namespaces[ownIndex(r.namespaces)])
+	reports, _, err := readReports(ctx, r.store, r.namespaces[ownIndex(r.namespaces)])
 	if err != nil {
 		return false
 	}

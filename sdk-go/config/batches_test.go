@@ -58,6 +58,20 @@ func TestCF22_GoAndTheCommandLineShareTheirBatches(t *testing.T) {
 	w.run("config set shop size 3 --wait --min-readers 2")
 }
 
+func TestCF26_TheStateKeyRecordsThatAHealthCheckHasBegun(t *testing.T) {
+	w := newWorld(t)
+	outcomes := make(chan error, 1)
+	w.run("config set shop size 1")
+	reader := w.watch("a", oneAtATime, manualChecks(outcomes))
+
+	w.run("config set shop size 2")
+	w.awaitSize(reader, 2)
+	contains(t, w.run("get config/shop/head.state"), `"needs_check":true`)
+
+	outcomes <- nil
+	w.eventually("a stable release", func() bool { return w.run("get config/shop/head.state") == "" })
+}
+
 func TestCF26_AForgedStateKeyDoesNotBringBackAnOlderRelease(t *testing.T) {
 	w := newWorld(t)
 	w.run("config set shop size 1")

@@ -261,7 +261,8 @@ func (d *delivery[T]) publish() {
 
 // progress returns the response to the newest configuration, as far as there is evidence.
 func (d *delivery[T]) progress() progress {
-	now := progress{revisions: d.newest.revisions, version: d.newest.version, statuses: d.newest.statuses, ticket: d.ticket}
+	now := progress{revisions: d.newest.revisions, version: d.newest.version, ticket: d.ticket}
+	now.statuses = d.newest.statuses.withFailuresOnly()
 	if d.accepted != nil {
 		now.releases = d.accepted.releases
 	}

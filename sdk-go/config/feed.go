@@ -255,7 +255,7 @@ func readLayer(namespace string, view *store.View, reader *identity) (status, it
 	isKnownStable := !isReleased || s.release == stable
 	s.findings = readFindings(view.Get(s.stateKey()))
 	s.state = storedState(view.Get(s.stateKey()), s.headRevision, isKnownStable)
-	if !isKnownStable {
+	if s.state != stateStable {
 		s.fallback = stable
 	}
 	return s, items

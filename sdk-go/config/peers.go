@@ -20,12 +20,12 @@ func reportKeys(namespace string) (store.Keys, *store.Selection) {
 	return store.Prefix(prefix), &store.Selection{Judge: judge, PrefixBytes: len(prefix)}
 }
 
-// readReports returns the reports of a namespace that count (CF-18).
-func readReports(ctx context.Context, connection *store.Store, namespace string) ([]*report, error) {
+// readReports returns the reports of a namespace that count (CF-18), and whether there were too many to read all.
+func readReports(ctx context.Context, connection *store.Store, namespace string) ([]*report, bool, error) {
 	keys, selection := reportKeys(namespace)
-	kvs, _, err := connection.List(ctx, keys, selection)
+	kvs, isPartial, err := connection.ListSome(ctx, keys, selection)
 	if err != nil {
-		return nil, err
+		return nil, false, err
 	}
 
 	var reports []*report
@@ -34,5 +34,5 @@ func readReports(ctx context.Context, connection *store.Store, namespace string)
 			reports = append(reports, r)
 		}
 	}
-	return reports, nil
+	return reports, isPartial, nil
 }

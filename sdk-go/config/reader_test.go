@@ -290,7 +290,7 @@ func TestC14_CF5_CF6_ReadersOutlastAnOutageAndStartDuringIt(t *testing.T) {
 			end()
 			if outage.length > reportTTL {
 				w.eventually("a new report", func() bool {
-					reports, _ := readReports(t.Context(), store.Of(w.client), "shop")
+					reports, _, _ := readReports(t.Context(), store.Of(w.client), "shop")
 					return slices.ContainsFunc(reports, func(r *report) bool { return r.ID == "a" && r.key != before })
 				})
 				equal(t, w.run("get", before), "")

@@ -30,7 +30,8 @@ func (r *reporter) recordRejection(ctx context.Context, now progress) error {
 	}
 
 	own := now.statuses[len(now.statuses)-1]
-	if last.state != statePending {
+	// A service that was already failing must not stop a base namespace for all others.
+	if last.state != statePending || own.hasFailure() {
 		last = own
 	}
 	err := r.record(ctx, now, last)
@@ -44,6 +45,18 @@ func (r *reporter) recordRejection(ctx context.Context, now progress) error {
 	// A reader that may not report has had its warning.
 	if err != nil && r.session != nil {
 		r.warn("release could not be marked as failed", "error", err)
+	}
+	return nil
+}
+
+// recordCheck notes that a health check period begins. A missing permission or a full quota must not hold back the
+// release, so it returns only the errors of an outage.
+func (r *reporter) recordCheck(ctx context.Context, now progress) error {
+	now.outcome = outcomeChecking
+	for _, s := range now.statuses.pending() {
+		if err := r.record(ctx, now, s); store.IsOutage(err) {
+			return err
+		}
 	}
 	return nil
 }
@@ -93,8 +106,10 @@ func (r *reporter) record(ctx context.Context, now progress, s status) error {
 
 		found := readFindings(kv)
 		known := evidence{Outcome: now.outcome, IsLeaving: now.isLeaving}
+		known.HasCheck = r.restart != nil
+		known.NeedsCheck = found.NeedsCheck
 		known.State = storedState(kv, s.headRevision, s.state == stateStable)
-		if found.Failure.Version == now.version {
+		if found.hasFailureOf(now.version) {
 			known.State = stateFailed
 		}
 		if now.outcome == outcomeAccepted {
@@ -111,6 +126,9 @@ func (r *reporter) record(ctx context.Context, now progress, s status) error {
 			created := clientv3.CreateRevision(keyOf(s.namespace, readersFolder))
 			conditions = append(conditions, clientv3.Compare(created, "<", read.Header.GetRevision()+1).WithPrefix())
 			change = clientv3.OpDelete(key)
+		case requireCheck:
+			found.NeedsCheck = true
+			change = clientv3.OpPut(key, string(encode(found)))
 		case recordPass:
 			if found.hasPassed(r.identity.ID) {
 				return nil
@@ -118,7 +136,7 @@ func (r *reporter) record(ctx context.Context, now progress, s status) error {
 			found.Passed = append(found.Passed, digest([]byte(r.identity.ID)))
 			change = clientv3.OpPut(key, string(encode(found)))
 		case recordFailure:
-			found.Failure = storedFailure{r.identity.ID, shorten(now.rejection, stateReasonCharsMax), now.version}
+			found.Failure = &storedFailure{r.identity.ID, shorten(now.rejection, stateReasonCharsMax), now.version}
 			change = clientv3.OpPut(key, string(encode(found)))
 		}
 
@@ -142,13 +160,15 @@ func (r *reporter) isAwaited(ctx context.Context, s status, found findings) (boo
 	if len(found.Passed) >= passesMax {
 		return false, nil
 	}
-	reports, err := readReports(ctx, r.store, s.namespace)
-	return slices.ContainsFunc(reports, func(other *report) bool {
-		receivesIt := s.rollout.selects(s.namespace, &other.identity) == s.isSelected
+	reports, isPartial, err := readReports(ctx, r.store, s.namespace)
+	return isPartial || slices.ContainsFunc(reports, func(other *report) bool {
+		// The main release also waits for the readers of a rollout, because an abort returns them to it.
+		receivesIt := !s.isSelected || s.rollout.selects(s.namespace, &other.identity)
+		runsIt := other.Release == s.release && other.Phase == phaseSettled && other.Rejection == nil
 		repeatsPass := other.isChecking(checkRepeatsNewest) && found.hasPassed(other.ID)
 		hasNeverWorked := other.Release == 0 && other.Phase == phaseSettled && other.Rejection != nil
 		isOwn := other.key == r.reportKey(s.namespace)
-		return receivesIt && !isOwn && other.Release != s.release && !repeatsPass && !hasNeverWorked
+		return receivesIt && !isOwn && !runsIt && !repeatsPass && !hasNeverWorked
 	}), err
 }
 
@@ -162,7 +182,8 @@ func (r *reporter) hasUnseenFailure(ctx context.Context, seen statuses) (bool, e
 		if err != nil {
 			return false, err
 		}
-		if found := readFindings(firstOf(response.Kvs)); found.hasFailure() && found.Failure != s.Failure {
+		found := readFindings(firstOf(response.Kvs))
+		if found.hasFailure() && (!s.hasFailure() || *found.Failure != *s.Failure) {
 			return true, nil
 		}
 	}

@@ -137,6 +137,9 @@ func (r *reporter) publish(ctx context.Context, now progress) (int64, error) {
 		return 0, err
 	}
 	position, err := r.write(ctx, now)
+	if err == nil && r.restart != nil && (r.hasSlot || now.phase == phaseChecking) {
+		err = r.recordCheck(ctx, now)
+	}
 	if err != nil || !r.hasSlot {
 		return position, err
 	}

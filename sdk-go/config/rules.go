@@ -56,10 +56,11 @@ func (s startFacts) order(isBatchFull bool) []choice {
 func mayTry(state releaseState, hasWorked bool) bool { return state != stateFailed || !hasWorked }
 
 // outcome is the result of the newest release in a process that has worked. A callback cannot fail after it has
-// returned, so Rust's third outcome does not occur.
+// returned, so Rust's FailedLater does not occur.
 type outcome string
 
 const (
+	outcomeChecking outcome = "checking"
 	outcomeAccepted outcome = "accepted"
 	outcomeRejected outcome = "rejected"
 )
@@ -71,6 +72,9 @@ type evidence struct {
 	// IsAwaited is set if another reader has yet to accept it.
 	IsAwaited bool `json:"is_awaited"`
 	IsLeaving bool `json:"is_leaving"`
+	// HasCheck is set if this reader has a health check period, and NeedsCheck if one with such a period has tried it.
+	HasCheck   bool `json:"has_check"`
+	NeedsCheck bool `json:"needs_check"`
 }
 
 // decision is a reader's change of the state key.
@@ -79,6 +83,7 @@ type decision string
 const (
 	noChange      decision = ""
 	markStable    decision = "mark_stable"
+	requireCheck  decision = "require_check"
 	recordFailure decision = "record_failure"
 	recordPass    decision = "record_pass"
 )
@@ -87,9 +92,11 @@ func (e evidence) decide() decision {
 	switch {
 	case e.State != stateFailed && e.Outcome == outcomeRejected:
 		return recordFailure
-	case e.State != statePending:
+	case e.State != statePending, e.Outcome == outcomeChecking && e.NeedsCheck:
 		return noChange
-	case !e.IsAwaited:
+	case e.Outcome == outcomeChecking:
+		return requireCheck
+	case !e.IsAwaited && (e.HasCheck || !e.NeedsCheck):
 		return markStable
 	case e.IsLeaving:
 		return recordPass

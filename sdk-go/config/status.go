@@ -19,7 +19,9 @@ const (
 
 // findings is the content of a state key.
 type findings struct {
-	Failure storedFailure `json:"failure,omitzero"`
+	Failure *storedFailure `json:"failure,omitzero"`
+	// NeedsCheck is set once a reader with a health check period has tried the release.
+	NeedsCheck bool `json:"needs_check,omitzero"`
 	// Passed has the digests of the ids of readers that have accepted the release and exited.
 	Passed []string `json:"passed,omitempty"`
 }
@@ -39,7 +41,11 @@ func readFindings(kv *mvccpb.KeyValue) (found findings) {
 	return found
 }
 
-func (f findings) hasFailure() bool { return f.Failure != storedFailure{} }
+func (f findings) hasFailure() bool { return f.Failure != nil }
+
+func (f findings) hasFailureOf(version string) bool {
+	return f.hasFailure() && f.Failure.Version == version
+}
 
 func (f findings) hasPassed(id string) bool { return slices.Contains(f.Passed, digest([]byte(id))) }
 
@@ -80,7 +86,7 @@ type statuses []status
 // stopReason describes the stored failure of a version of the configuration. It is empty if there is none.
 func (all statuses) stopReason(version string) string {
 	for _, s := range all {
-		if s.state == stateFailed || s.Failure.Version == version {
+		if s.state == stateFailed || s.hasFailureOf(version) {
 			return fmt.Sprintf("stopped, because reader %s rejected the release: %s; roll it back, or run config retry %s",
 				s.Failure.Reader, s.Failure.Reason, s.namespace)
 		}
@@ -97,6 +103,16 @@ func (all statuses) state(version string) releaseState {
 		return statePending
 	}
 	return stateStable
+}
+
+// withFailuresOnly drops the other findings. If each made all readers report again, they would lose their places in the
+// queue.
+func (all statuses) withFailuresOnly() statuses {
+	kept := slices.Clone(all)
+	for index, s := range all {
+		kept[index].findings = findings{Failure: s.Failure}
+	}
+	return kept
 }
 
 func (all statuses) pending() statuses {

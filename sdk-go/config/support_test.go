@@ -139,7 +139,7 @@ func (w *world) eventually(what string, holds func() bool) {
 func (w *world) awaitReport(id string, step phase, release int64) (found *report) {
 	w.Helper()
 	w.eventually(fmt.Sprintln("the report", id, step, release), func() bool {
-		reports, _ := readReports(w.Context(), store.Of(w.client), "shop")
+		reports, _, _ := readReports(w.Context(), store.Of(w.client), "shop")
 		for _, r := range reports {
 			if r.ID == id && r.Phase == step && r.Release == release {
 				found = r

@@ -75,6 +75,15 @@ func (s *Store) ListAt(ctx context.Context, keys Keys, selection *Selection, rev
 	return valuesOf(content.entries), content.revision, nil
 }
 
+// ListSome is like [Store.List], and reports whether the limit has made it skip keys.
+func (s *Store) ListSome(ctx context.Context, keys Keys, selection *Selection) ([]*KeyValue, bool, error) {
+	content, err := s.readTable(ctx, keys, selection, 0)
+	if err != nil {
+		return nil, false, err
+	}
+	return valuesOf(content.entries), content.isPartial, nil
+}
+
 func (s *Store) readTable(ctx context.Context, keys Keys, selection *Selection, revision int64) (*table, error) {
 	var backoff Backoff
 	for {

@@ -9,7 +9,7 @@ use folkmoot_client::recipes::config::ReleaseState::{Failed, Pending, Stable};
 use folkmoot_client::recipes::config::{
     Config, ConfigBuilder, ConfigChange, ConfigEvent, ConfigWatch, ReleaseState, RollingRestart, Source,
 };
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::support::{HANG_TIMEOUT, eventually};
 
@@ -65,6 +65,12 @@ async fn publish_stable(config: &Config, mode: &str) {
     until_state(config, Stable).await;
     watch.withdraw().await;
     until_readers(config, 0).await;
+}
+
+/// Runs a reader without a health check period, which marks the release as stable if the `others` allow that.
+async fn pass_by(config: &Config, others: usize) {
+    config.typed::<Value>().open().await.unwrap().withdraw().await;
+    until_readers(config, others).await;
 }
 
 on_each! {
@@ -266,6 +272,83 @@ on_each! {
             // Nor does a later head make the key count as the publisher's.
             config.publish().set("mode", "new").keep(keep).commit().await.unwrap();
             assert!(!reject(&mut reader(&config, "a").open().await.unwrap(), "new").await);
+        }
+    }
+
+    async fn cf_26_an_unfinished_health_check_outlasts_its_reader(server) {
+        let config = server.client().await.config("c");
+        publish_stable(&config, "old").await;
+        publish(&config, "new").await;
+        reader(&config, "a").open().await.unwrap().withdraw().await;
+        until_readers(&config, 0).await;
+
+        pass_by(&config, 0).await;
+        assert_eq!(states(&config).await, [Pending, Stable]);
+
+        let mut restarted = reader(&config, "a").open().await.unwrap();
+        accept(&mut restarted, "new").await;
+        until_state(&config, Stable).await;
+    }
+
+    async fn cf_26_neither_a_retry_nor_a_rollout_hides_a_reader_that_still_fails(server) {
+        let config = server.client().await.config("c");
+        publish_stable(&config, "old").await;
+        publish(&config, "new").await;
+        let open = async |id| config.typed::<Value>().id(id).confirm_manually().open().await.unwrap();
+        let undecided = open("b").await;
+        let mut failing = open("a").await;
+        let change = next(&mut failing, "new").await;
+        failing.confirm(&change, Ok(())).await;
+        failing.confirm(&change, Err("crashed".into())).await;
+        until_state(&config, Failed).await;
+        undecided.withdraw().await;
+        until_readers(&config, 1).await;
+
+        config.retry().await.unwrap();
+        pass_by(&config, 1).await;
+        assert_eq!(states(&config).await, [Pending, Stable]);
+
+        config.publish().set("mode", "newer").label("id", "a").commit().await.unwrap();
+        next(&mut failing, "newer").await;
+        pass_by(&config, 1).await;
+        assert_eq!(states(&config).await, [Pending, Pending, Stable]);
+    }
+
+    async fn cf_26_failed_values_return_neither_by_a_wider_rollout_nor_by_a_rollback(server) {
+        let config = server.client().await.config("c");
+        publish_stable(&config, "good").await;
+        let mut canary = reader(&config, "a").open().await.unwrap();
+        accept(&mut canary, "good").await;
+        let mut fail = async |mode| {
+            assert!(reject(&mut canary, mode).await);
+            accept(&mut canary, "good").await;
+            until_state(&config, Failed).await;
+        };
+
+        for mode in ["bad", "worse"] {
+            publish(&config, mode).await;
+            fail(mode).await;
+        }
+        assert_eq!(config.rollback(None, "").await.unwrap().target, "1");
+
+        config.publish().set("mode", "bad").label("id", "a").commit().await.unwrap();
+        fail("bad").await;
+        let wider = config.publish().set("mode", "bad").percent(50).release().await.unwrap();
+        assert_eq!(wider.unwrap().state, Failed);
+    }
+
+    async fn cf_26_enough_passes_outweigh_a_reader_that_never_gets_to_try(server) {
+        const PASSES_MAX: usize = 64;
+        let client = server.client().await;
+        let config = client.config("c");
+        publish(&config, "new").await;
+        let _undecided = config.typed::<Value>().confirm_manually().open().await.unwrap();
+
+        for (count, expected) in [(PASSES_MAX - 1, Pending), (PASSES_MAX, Stable)] {
+            let passed: Vec<_> = (0..count).map(|id| id.to_string()).collect();
+            client.put("config/c/head.state", json!({"passed": passed}).to_string()).await.unwrap();
+            pass_by(&config, 1).await;
+            assert_eq!(states(&config).await, [expected]);
         }
     }
 

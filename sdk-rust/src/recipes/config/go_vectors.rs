@@ -114,8 +114,9 @@ fn the_vectors_of_positions_are_current() {
 /// Lists the result of each rule for all of its inputs.
 #[test]
 fn the_vectors_of_release_rules_are_current() {
+    const PAIRS: [(bool, bool); 4] = [(false, false), (false, true), (true, false), (true, true)];
     let mut cases = Vec::new();
-    for (first, second) in [(false, false), (false, true), (true, false), (true, true)] {
+    for (first, second) in PAIRS {
         let result = rules::state(first, second);
         cases.push(json!({"rule": "state", "is_open": first, "has_failure": second, "result": result}));
 
@@ -124,9 +125,18 @@ fn the_vectors_of_release_rules_are_current() {
             let result = json!([start.needs_slot(), start.order(false), start.order(true)]);
             cases.push(json!({"rule": "start", "start": start, "result": result}));
 
-            for outcome in [Outcome::Accepted, Outcome::Rejected, Outcome::FailedLater] {
-                let evidence = Evidence { state, outcome, is_awaited: first, is_leaving: second };
-                cases.push(json!({"rule": "decide", "evidence": evidence, "result": evidence.decide()}));
+            for outcome in [Outcome::Checking, Outcome::Accepted, Outcome::Rejected, Outcome::FailedLater] {
+                for (has_check, needs_check) in PAIRS {
+                    let evidence = Evidence {
+                        state,
+                        outcome,
+                        is_awaited: first,
+                        is_leaving: second,
+                        has_check,
+                        needs_check,
+                    };
+                    cases.push(json!({"rule": "decide", "evidence": evidence, "result": evidence.decide()}));
+                }
             }
             if second {
                 let result = rules::may_try(state, first);

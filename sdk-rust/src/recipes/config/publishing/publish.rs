@@ -114,7 +114,8 @@ impl Config {
     }
 
     /// Publishes the items of the release `to` again, and ends a rollout. Without `to`, aborts the rollout, or else
-    /// returns to the last release with other items. If a quota has no room for it, other releases are deleted first.
+    /// returns to the last release with other items, or to the stable one if that has failed too. If a quota has no room
+    /// for it, other releases are deleted first.
     ///
     /// # Errors
     /// [`NotFound`](ErrorKind::NotFound) if the release is not kept; otherwise as for [`Publish::commit`].
@@ -282,8 +283,7 @@ fn oldest_kept_release(head: &Head, number: i64, keep: Option<i64>) -> i64 {
     oldest_wanted.max(head.oldest)
 }
 
-/// Completes the `head` of a new release, after which the namespace has these `items`. Returns the state keys to put or
-/// delete.
+/// Completes the `head` of a new release, whose readers receive these `items`. Returns the state keys to put or delete.
 ///
 /// New values are pending. Unchanged ones keep their state, and those of the stable release are stable at once.
 fn new_states(
@@ -293,8 +293,9 @@ fn new_states(
     items: &Items,
 ) -> Vec<(Track, Option<Bytes>)> {
     let pending = || Bytes::from(ledger::encode(&Findings::default()));
-    let is_stable = snapshot.ledger.has_items(head.stable, items);
-    head.items = ledger::items_digest(items);
+    let main_items = if kind == ReleaseKind::Rollout { &snapshot.items } else { items };
+    let is_stable = snapshot.ledger.has_items(head.stable, main_items);
+    head.items = ledger::items_digest(main_items);
     if is_stable {
         head.stable = head.release;
     }
@@ -303,7 +304,11 @@ fn new_states(
     if head.items != snapshot.head.items {
         states.push((Track::Main, (!is_stable).then(pending)));
     }
-    if kind == ReleaseKind::Rollout {
+
+    // More readers make a stable rollout pending again, but they don't repair a failed one.
+    let repeats_failure = snapshot.verdict(Track::Rollout).state == ReleaseState::Failed
+        && *items == snapshot.items_with_staged();
+    if kind == ReleaseKind::Rollout && !repeats_failure {
         states.push((Track::Rollout, Some(pending())));
     } else if head.rollout.is_none() {
         states.push((Track::Rollout, None));
@@ -858,8 +863,10 @@ impl Publish {
             }
         };
 
-        // The release before such a change has the same values, so a return to it would only seem to help.
         let is_named = matches!(self.action, Action::Rollback(Some(_)));
+        let to = if is_named { to } else { snapshot.stable_if_failed(to) };
+
+        // The release before such a change has the same values, so a return to it would only seem to help.
         let mut later = ledger.0.iter().filter(|(number, _)| **number > to);
         if !is_named && later.any(|(_, record)| record.changes_recipients) {
             return Err(self.config.refusal(
@@ -961,8 +968,7 @@ impl Publish {
                 }
             }
         }
-        let main_items = if kind == ReleaseKind::Rollout { &snapshot.items } else { &items };
-        let states = new_states(snapshot, &mut head, kind, main_items);
+        let states = new_states(snapshot, &mut head, kind, &items);
         for (track, value) in &states {
             ops.push(put_or_delete(config.own_key(track.key_name())?, value.clone()));
         }

@@ -114,6 +114,14 @@ impl Config {
                 purge.revision = revision;
             }
         }
+
+        let stable = snapshot.head.stable;
+        if !purge.releases.is_empty() && self.snapshot().await?.ledger.is_purged(stable) {
+            tracing::warn!(
+                release = stable,
+                "the stable release was purged, so new processes have no fallback until a newer one is stable"
+            );
+        }
         Ok(purge)
     }
 

@@ -103,8 +103,11 @@ impl Config {
             return Err(self.not_found());
         }
 
-        let unchanged = |keys| Compare::mod_revision(keys, Is::Less, live.header.revision + 1);
-        let mut txn = Txn::new().when(unchanged(live_keys(&self.namespace)));
+        let unchanged = |keys: Keys| Compare::mod_revision(keys, Is::Less, live.header.revision + 1);
+        // The state keys are not compared, or else a reader could prevent the deletion.
+        let mut txn = Txn::new()
+            .when(unchanged(self.own_key(HEAD)?.into()))
+            .when(unchanged(Keys::prefix(items_prefix(&self.namespace))));
         if !force {
             let readers = self.readers().await?;
             if !readers.is_empty() {

@@ -34,7 +34,13 @@ impl Config {
         for track in failed {
             let key = self.own_key(track.key_name())?;
             txn = match snapshot.verdict(track).state {
-                ReleaseState::Failed => txn.and_then(Put::new(key, ledger::encode(&Findings::default()))),
+                ReleaseState::Failed => {
+                    let needs_check = Findings::read(snapshot.state_key(track)).needs_check;
+                    txn.and_then(Put::new(
+                        key,
+                        ledger::encode(&Findings { needs_check, ..Findings::default() }),
+                    ))
+                }
                 ReleaseState::Pending | ReleaseState::Stable => txn.and_then(Delete::new(key)),
             };
         }

@@ -131,6 +131,14 @@ impl Snapshot {
         }
     }
 
+    /// Replaces a rollback's target by the stable release if the target has failed, unless that changes nothing.
+    pub fn stable_if_failed(&self, number: i64) -> i64 {
+        let stable = self.head.stable;
+        let has_failed =
+            self.ledger.0.contains_key(&number) && self.release(number).state == ReleaseState::Failed;
+        if has_failed && stable > 0 && !self.ledger.has_items(stable, &self.items) { stable } else { number }
+    }
+
     fn is_kept(&self, number: i64) -> bool {
         number >= self.head.oldest || (number > 0 && number == self.head.stable)
     }

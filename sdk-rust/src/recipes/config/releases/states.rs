@@ -25,9 +25,12 @@ pub(crate) const PASSES_MAX: usize = 64;
 pub(crate) struct Findings {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub failure: Option<Failure>,
+    /// Whether a reader with a health check period has tried the release.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub needs_check: bool,
     /// Digests of the ids of readers that have accepted the release and exited.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
-    passed: BTreeSet<String>,
+    pub passed: BTreeSet<String>,
 }
 
 impl Findings {

@@ -314,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lag_counts_from_the_release_or_the_start_of_the_reader_or_the_last_progress_of_the_turns() {
+    fn a_lag_counts_from_the_release_or_the_start_of_the_reader_or_the_last_progress_of_a_batch() {
         let lag_start = |reports: &[(Report, i64)]| summary(reports).lag_start.unwrap().revision;
         let done = (report("done", PUBLISHED, None), 30);
         assert_eq!(lag_start(&[(report("old", 4, None), 5), done.clone()]), PUBLISHED);

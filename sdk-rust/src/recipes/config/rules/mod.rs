@@ -86,6 +86,8 @@ pub(crate) fn may_try(state: ReleaseState, has_worked: bool) -> bool {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Outcome {
+    /// Its health check period begins.
+    Checking,
     Accepted,
     /// It is invalid, or has failed during the health check period.
     Rejected,
@@ -102,6 +104,10 @@ pub(crate) struct Evidence {
     pub is_awaited: bool,
     /// Whether this process is exiting, which ends its report.
     pub is_leaving: bool,
+    /// Whether this reader has a health check period.
+    pub has_check: bool,
+    /// Whether the state key says that a reader with such a period has tried it.
+    pub needs_check: bool,
 }
 
 /// A reader's change of the state key.
@@ -109,6 +115,8 @@ pub(crate) struct Evidence {
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Decision {
     MarkStable,
+    /// Leaves that to readers with a health check period, even if the release kills them and their reports expire.
+    RequireCheck,
     /// Fails a pending release. A stable one keeps its state, but the readers that still lack it don't try it.
     RecordFailure,
     /// Keeps the acceptance for the instance's next process, which would otherwise take a slot again.
@@ -119,9 +127,12 @@ impl Evidence {
     /// Returns the change that this evidence calls for.
     pub fn decide(self) -> Option<Decision> {
         use ReleaseState::{Failed, Pending, Stable};
+        let is_conclusive = !self.is_awaited && (self.has_check || !self.needs_check);
+
         match (self.state, self.outcome) {
-            (Failed, _) | (Stable, Outcome::Accepted) => None,
-            (Pending, Outcome::Accepted) if !self.is_awaited => Some(Decision::MarkStable),
+            (Failed, _) | (Stable, Outcome::Checking | Outcome::Accepted) => None,
+            (Pending, Outcome::Checking) => (!self.needs_check).then_some(Decision::RequireCheck),
+            (Pending, Outcome::Accepted) if is_conclusive => Some(Decision::MarkStable),
             (Pending, Outcome::Accepted) => self.is_leaving.then_some(Decision::RecordPass),
             // A crash long after a release has reached everybody is not its fault.
             (Stable, Outcome::FailedLater) if !self.is_awaited => None,

@@ -29,6 +29,7 @@ enum Flaw {
     StartIgnoresBatch,
     NoSecondChoice,
     ForgetsPasses,
+    IgnoresVanishedChecks,
 }
 
 #[derive(Clone, Copy)]
@@ -44,6 +45,7 @@ struct Setup {
 struct StateKey {
     is_open: bool,
     has_failure: bool,
+    needs_check: bool,
     passed: [bool; READERS_MAX],
 }
 
@@ -139,7 +141,7 @@ impl World {
     }
 
     fn begin_attempt(&mut self, setup: Setup, is_open: bool) {
-        self.key = StateKey { is_open, ..StateKey::default() };
+        self.key = StateKey { is_open, needs_check: self.key.needs_check, ..StateKey::default() };
         self.processes.iter_mut().flatten().for_each(|process| process.has_rejected_newest = false);
         self.outdate_writes(setup);
     }
@@ -180,7 +182,14 @@ impl World {
         let has_slot = takes_newest && setup.in_batches[reader] && start.needs_slot();
         self.processes[reader] = Some(Process { checking, has_slot, choices, ..Process::default() });
         self.outdate_writes(setup);
-        Ok(())
+        self.begin_health_check(setup, reader)
+    }
+
+    fn begin_health_check(&mut self, setup: Setup, reader: usize) -> Checked {
+        match self.decide(setup, reader, Outcome::Checking, false) {
+            Some(decision) if setup.in_batches[reader] => self.commit(setup, reader, decision),
+            _ => Ok(()),
+        }
     }
 
     fn end_health_check(&mut self, setup: Setup, reader: usize, has_passed: bool) {
@@ -201,9 +210,12 @@ impl World {
         }
     }
 
-    fn decide(&self, setup: Setup, outcome: Outcome, is_leaving: bool) -> Option<Decision> {
+    fn decide(&self, setup: Setup, reader: usize, outcome: Outcome, is_leaving: bool) -> Option<Decision> {
         let is_awaited = self.is_awaited() && setup.flaw != Some(Flaw::FirstSuccessIsEnough);
-        Evidence { state: self.state_for_readers(), outcome, is_awaited, is_leaving }.decide()
+        let has_check = setup.in_batches[reader] || setup.flaw == Some(Flaw::IgnoresVanishedChecks);
+        let needs_check = self.key.needs_check;
+        Evidence { state: self.state_for_readers(), outcome, is_awaited, is_leaving, has_check, needs_check }
+            .decide()
     }
 
     fn commit(&mut self, setup: Setup, reader: usize, decision: Decision) -> Checked {
@@ -211,8 +223,10 @@ impl World {
             Decision::MarkStable => {
                 let is_harmful = self.reporting().any(|(other, _)| self.harms(self.newest, other));
                 require(!is_harmful && self.state() != Failed, "a bad release becomes stable")?;
+                require(setup.in_batches[reader] || !self.key.needs_check, "a health check is skipped")?;
                 self.key = StateKey::default();
             }
+            Decision::RequireCheck => self.key.needs_check = true,
             Decision::RecordFailure => self.key.has_failure = true,
             Decision::RecordPass => self.key.passed[reader] = setup.flaw != Some(Flaw::ForgetsPasses),
         }
@@ -236,7 +250,7 @@ impl World {
 
         if process.has_rejected_newest || process.accepted == Some(self.newest) {
             let outcome = if process.has_rejected_newest { Outcome::Rejected } else { Outcome::Accepted };
-            let write = self.decide(setup, outcome, false);
+            let write = self.decide(setup, reader, outcome, false);
             // A failure is in the store before its slot is free.
             self.process(reader).has_slot &= write == Some(Decision::RecordFailure);
             self.process(reader).write = write;
@@ -250,6 +264,7 @@ impl World {
             require(!self.key.has_failure, "a failed release is tried again")?;
             self.process(reader).checking = Some(self.newest);
             self.process(reader).has_slot = setup.in_batches[reader];
+            self.begin_health_check(setup, reader)?;
         }
         Ok(())
     }
@@ -258,7 +273,7 @@ impl World {
         let Some(process) = self.processes[reader] else { return Ok(()) };
         if !process.is_offline
             && process.accepted == Some(self.newest)
-            && let Some(decision) = self.decide(setup, outcome, true)
+            && let Some(decision) = self.decide(setup, reader, outcome, true)
         {
             self.commit(setup, reader, decision)?;
         }
@@ -272,6 +287,7 @@ impl World {
                 self.stable_before = self.stable();
                 self.newest += 1;
                 self.victims[usize::from(self.newest)] = victims;
+                self.key.needs_check = false;
                 self.begin_attempt(setup, true);
             }
             Event::Retry if self.key.has_failure => self.begin_attempt(setup, self.key.is_open),
@@ -400,4 +416,7 @@ fn cf_26_the_search_finds_each_deliberate_mistake() {
     ] {
         assert_eq!(explore(Setup { flaw: Some(flaw), has_disks: false, ..PAIR }), Err(violation), "{flaw:?}");
     }
+
+    let mixed = Setup { in_batches: &[true, false], flaw: Some(Flaw::IgnoresVanishedChecks), ..PAIR };
+    assert_eq!(explore(mixed), Err("a health check is skipped"));
 }

@@ -528,7 +528,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
                 revisions: newest.revisions.clone(),
                 version: newest.version.clone(),
                 releases,
-                statuses: newest.statuses.clone(),
+                statuses: newest.statuses.clone().with_failures_only(),
                 outcome,
                 rejection,
                 phase,

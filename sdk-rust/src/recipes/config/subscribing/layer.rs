@@ -59,15 +59,16 @@ pub(super) fn read(namespace: &str, view: &PrefixView, identity: Option<&Identit
     let state_of = |track: Track| track.verdict(&head, head_revision, get(track.key_name())).state;
     let release = track.release(&head).unwrap_or(0);
     let stable = rules::stable_release(head.stable, head.release, state_of(Track::Main));
+    let state = if is_released { state_of(track) } else { ReleaseState::Stable };
     let changes = view.values().filter(|kv| !is_state_key(namespace, &kv.key));
     let status = Status {
         namespace: namespace.to_owned(),
         track,
         rollout: head.rollout.clone(),
         release,
-        state: if is_released { state_of(track) } else { ReleaseState::Stable },
+        state,
         findings: Findings::read(get(track.key_name())),
-        fallback: (is_released && stable > 0 && stable != release).then_some(stable),
+        fallback: (state != ReleaseState::Stable && stable > 0).then_some(stable),
         head_revision,
         changed_at: changes.map(|kv| kv.mod_revision).max().unwrap_or(0),
     };

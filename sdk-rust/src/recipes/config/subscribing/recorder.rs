@@ -32,6 +32,7 @@ pub(super) struct Recorder<'a> {
     /// The reason for a failure.
     pub reason: &'a str,
     pub is_leaving: bool,
+    pub has_check: bool,
 }
 
 impl Recorder<'_> {
@@ -44,7 +45,8 @@ impl Recorder<'_> {
             return Ok(());
         }
 
-        if latest != own && latest.state == ReleaseState::Pending {
+        // A service that was already failing must not stop a base namespace for all others.
+        if latest != own && latest.state == ReleaseState::Pending && own.findings.failure.is_none() {
             match self.record(latest, outcome).await {
                 Err(error) if error.kind() == ErrorKind::PermissionDenied => {}
                 result => return result,
@@ -102,9 +104,19 @@ impl Recorder<'_> {
                 Some(failure) if failure.version == self.version => ReleaseState::Failed,
                 failure => rules::state(is_open, failure.is_some()),
             };
-            // A rejection counts whatever the others do, so it need not wait for their reports.
-            let is_awaited = outcome == Outcome::Rejected || self.is_awaited(status, &findings).await?;
-            let evidence = Evidence { state, outcome, is_awaited, is_leaving: self.is_leaving };
+            let is_awaited = match outcome {
+                // These count whatever the others do, so they need not wait for their reports.
+                Outcome::Checking | Outcome::Rejected => true,
+                Outcome::Accepted | Outcome::FailedLater => self.is_awaited(status, &findings).await?,
+            };
+            let evidence = Evidence {
+                state,
+                outcome,
+                is_awaited,
+                is_leaving: self.is_leaving,
+                has_check: self.has_check,
+                needs_check: findings.needs_check,
+            };
 
             let written_at = kv.map_or(0, |kv| kv.mod_revision);
             let txn = if_same_head().when(Compare::mod_revision(state_key.clone(), Is::Equal, written_at));
@@ -113,6 +125,11 @@ impl Recorder<'_> {
                 Some(Decision::MarkStable) => txn
                     .when(Compare::create_revision(report_keys(status), Is::Less, read.header.revision + 1))
                     .and_then(Delete::new(state_key.clone())),
+                Some(Decision::RequireCheck) => {
+                    findings.needs_check = true;
+                    txn.and_then(Put::new(state_key.clone(), ledger::encode(&findings)))
+                }
+                Some(Decision::RecordPass) if findings.has_passed(&self.id) => return Ok(()),
                 Some(Decision::RecordPass) => {
                     findings.add_pass(&self.id);
                     txn.and_then(Put::new(state_key.clone(), ledger::encode(&findings)))
@@ -153,7 +170,8 @@ fn awaits(report: &Report, status: &Status, findings: &Findings) -> bool {
     let rollout = status.rollout.as_ref();
     let is_selected =
         rollout.is_some_and(|rollout| rollout.selects(&status.namespace, &identity.id, &identity.labels));
-    if is_selected != (status.track == Track::Rollout) {
+    // The main release also waits for the readers of a rollout, because an abort returns them to it.
+    if status.track == Track::Rollout && !is_selected {
         return false;
     }
     if status.state == ReleaseState::Stable {
@@ -164,7 +182,9 @@ fn awaits(report: &Report, status: &Status, findings: &Findings) -> bool {
         report.check_kind() == Some(CheckKind::RepeatsNewest) && findings.has_passed(&identity.id);
     let has_never_worked =
         report.release == 0 && report.phase == Phase::Settled && report.rejection.is_some();
-    report.release != status.release && !repeats_pass && !has_never_worked
+    let runs_it =
+        report.release == status.release && report.phase == Phase::Settled && report.rejection.is_none();
+    !runs_it && !repeats_pass && !has_never_worked
 }
 
 /// Returns whether the store has a failure that the reader has not received yet.

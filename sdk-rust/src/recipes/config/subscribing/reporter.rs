@@ -66,7 +66,7 @@ pub(super) struct Reporter {
     identity: Identity,
     session: Option<Session>,
     notice: fn(&str),
-    /// The namespaces for which the missing right has caused a warning.
+    /// The namespaces for which the missing permission has caused a warning.
     denied: BTreeSet<String>,
 
     restart: Option<RollingRestart>,
@@ -142,6 +142,7 @@ impl Reporter {
             version: &progress.version,
             reason: progress.rejection.as_deref().unwrap_or_default(),
             is_leaving: false,
+            has_check: self.restart.is_some(),
         }
     }
 
@@ -162,6 +163,17 @@ impl Reporter {
         }
 
         let position = self.report(progress).await?;
+        if self.restart.is_some() && (self.has_slot || progress.phase == Phase::Checking) {
+            for status in progress.statuses.pending() {
+                // A missing permission or a full quota must not hold back the release.
+                if let Err(error) = self.recorder(progress).record(status, Outcome::Checking).await
+                    && is_outage(&error)
+                {
+                    return Err(error);
+                }
+            }
+        }
+
         if self.has_slot && !has_unseen_failure(&self.client, &progress.statuses).await? {
             self.grant.send_replace(self.ticket);
         }

@@ -51,6 +51,14 @@ impl Statuses {
         }
     }
 
+    /// Drops the other findings. If each made all readers report again, they would lose their places in the queue.
+    pub fn with_failures_only(mut self) -> Self {
+        for status in &mut self.0 {
+            status.findings = Findings { failure: status.findings.failure.take(), ..Findings::default() };
+        }
+        self
+    }
+
     pub fn pending(&self) -> impl Iterator<Item = &Status> {
         self.0.iter().filter(|status| status.state == ReleaseState::Pending)
     }
