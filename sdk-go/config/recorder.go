@@ -30,8 +30,8 @@ func (r *reporter) recordRejection(ctx context.Context, now progress) error {
 	}
 
 	own := now.statuses[len(now.statuses)-1]
-	// A service that was already failing must not stop a base namespace for all others.
-	if last.state != statePending || own.hasFailure() {
+	// A service must not stop a base namespace for all others while its own change may be the cause.
+	if last.state != statePending || own.fallback > 0 || own.hasFailure() {
 		last = own
 	}
 	err := r.record(ctx, now, last)

@@ -445,6 +445,22 @@ on_each! {
         assert_eq!(next(&mut open("b").await, "good").await.new["size"], 1);
     }
 
+    async fn cf_26_a_service_with_a_pending_change_does_not_fail_its_base(server) {
+        let client = server.client().await;
+        let base = client.config("base");
+        let config = client.config("c");
+        publish_stable(&config, "good").await;
+        publish(&config, "bad").await;
+        base.publish().set("size", "1").commit().await.unwrap();
+
+        let mut watch = reader(&config, "a").extends("base").open().await.unwrap();
+        assert!(reject(&mut watch, "bad").await);
+        accept(&mut watch, "good").await;
+
+        until_state(&config, Failed).await;
+        assert_ne!(states(&base).await, [Failed]);
+    }
+
     async fn cf_22_a_rollback_interrupts_a_health_check_period(server) {
         let config = server.client().await.config("c");
         publish(&config, "good").await;

@@ -175,6 +175,7 @@ impl Supervisor<'_> {
                 let reason = "command ended during its health check period; if that is normal, \
                               pass --once or lower --min-uptime";
                 note(reason);
+                note("this can fail a pending release for all readers; config retry takes that back");
                 self.config.abandon(&self.current, reason.to_owned()).await;
                 return false;
             }

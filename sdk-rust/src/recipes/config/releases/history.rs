@@ -121,7 +121,8 @@ impl Snapshot {
             || self.ledger.0.values().rev().find_map(|record| record.verdicts.get(&number)).cloned();
         let Verdict { state, failure } =
             self.verdicts().remove(&number).or_else(recorded).unwrap_or_default();
-        let failure = failure.unwrap_or_default();
+        // The state key of a stable release also takes the failure of a plain put that follows it.
+        let failure = failure.filter(|_| state != ReleaseState::Stable).unwrap_or_default();
         Release {
             // The stable release can outlast the record that has its verdict.
             state: if number == self.head.stable { ReleaseState::Stable } else { state },

@@ -45,8 +45,9 @@ impl Recorder<'_> {
             return Ok(());
         }
 
-        // A service that was already failing must not stop a base namespace for all others.
-        if latest != own && latest.state == ReleaseState::Pending && own.findings.failure.is_none() {
+        // A service must not stop a base namespace for all others while its own change may be the cause.
+        let is_own_suspect = own.fallback.is_some() || own.findings.failure.is_some();
+        if latest != own && latest.state == ReleaseState::Pending && !is_own_suspect {
             match self.record(latest, outcome).await {
                 Err(error) if error.kind() == ErrorKind::PermissionDenied => {}
                 result => return result,
