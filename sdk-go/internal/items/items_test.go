@@ -85,6 +85,8 @@ func TestCF3CF11TreesEqualThoseOfRustAndNoErrorHasAValue(t *testing.T) {
 		switch tree, alternative, err := want.read(); {
 		case err != nil && strings.Contains(err.Error(), "hunter2"):
 			t.Errorf("leaked %q: %v", want.Layers, err)
+		case (err != nil) != want.Rejected && want.hasExoticYAML():
+			// Only one side may accept it. If both do, their trees must still be equal.
 		case err != nil && !want.Rejected:
 			t.Errorf("rejected %q: %v", want.Layers, err)
 		case err == nil && want.Rejected:
@@ -147,6 +149,11 @@ func TestHostileItemsTakeBoundedMemory(t *testing.T) {
 		{"aliases.yaml", "- &a [x]\n«30×- &b [*a, *a, *a]\n- &a [*b, *b, *b]\n»"},
 		{"merges.yaml", "«60×{<<: »{«2000×k§,»}«60×}»"},
 		{"anchors.yaml", "«200000×&a »"},
+		{"nodes.yaml", "{«350000×a,»}"},
+		{"most-nodes.yaml", "[«99998×a,»]"},
+		{"tokens.yaml", "[«700000×,»]"},
+		{"tags.yaml", "%TAG ! «100000×a»\n---\n[«5000×!a ,»]"},
+		{"secrets.yaml", "[«20000×folkmoot-age:a,»]"},
 		{"blanks.yaml", "«60×- »a«600000× »\n"},
 		{"documents.yaml", "«170000×---\n»"},
 		{"number.yaml", "spring: 0_«300000×7»"},

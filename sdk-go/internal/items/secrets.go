@@ -32,10 +32,14 @@ type slot struct {
 	ciphertext string
 }
 
+func isCiphertext(text string) bool {
+	return strings.HasPrefix(text, ciphertextMark+":") || strings.HasPrefix(text, ciphertextMark+"-literal:")
+}
+
 // noteValue records a value if it is a ciphertext. Parsers call it in the order of the text.
 func (s *source) noteValue(start, end int, value any) {
 	text, _ := value.(string)
-	if strings.HasPrefix(text, ciphertextMark+":") || strings.HasPrefix(text, ciphertextMark+"-literal:") {
+	if isCiphertext(text) {
 		s.secrets = append(s.secrets, slot{start, end, text})
 	}
 }

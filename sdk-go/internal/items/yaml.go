@@ -4,17 +4,12 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"slices"
 	"strings"
 )
 
-// The limits of an item, with its aliases expanded.
-const (
-	yamlNodesMax  = 100_000
-	yamlLevelsMax = 64
-)
-
-const coreTagPrefix = "tag:yaml.org,2002:"
+const coreTagPrefix = "!!"
 
 // An unquoted password that begins with ! is a tag, too, so an error names only these.
 var wellKnownTags = []string{"!include", "!import", "!env", "!ref", "!secret", "!vault"}
@@ -44,19 +39,23 @@ type entry struct {
 }
 
 // parseYAML returns the documents that have content.
-//
-// The parser is our own. Go's libraries reject or misread some items that a publisher accepts (decision 0073).
 func parseYAML(src *source) ([]content, error) {
 	src.text = unixLineBreaks.Replace(src.text)
-	parser := yamlParser{yamlScanner: yamlScanner{source: src}}
-	parser.checkCharacters()
+	loader, err := newYAMLLoader(src)
+	if err != nil {
+		return nil, err
+	}
 
 	var contents []content
-	for parser.startDocument() {
-		root := parser.document()
-		if parser.err != nil {
-			break
+	for {
+		root, err := loader.nextDocument()
+		if err == io.EOF {
+			return contents, nil
 		}
+		if err != nil {
+			return nil, err
+		}
+
 		value, err := root.read(src.reading)
 		if err != nil {
 			return nil, err
@@ -74,11 +73,6 @@ func parseYAML(src *source) ([]content, error) {
 			return nil, errTooManyDocuments
 		}
 	}
-
-	if parser.err != nil {
-		return nil, src.errorAt(parser.errOffset, parser.err)
-	}
-	return contents, nil
 }
 
 func (n *node) read(r reading) (any, error) {
