@@ -100,9 +100,9 @@ export declare class Client {
 }
 
 export declare class Config {
-  get(path: string, cancel?: number | undefined | null): Promise<Buffer | undefined | null>
+  get(path: string, kind?: string | undefined | null, profile?: string | undefined | null, cancel?: number | undefined | null): Promise<Buffer | undefined | null>
   items(cancel?: number | undefined | null): Promise<Items>
-  publish(items: Array<Item>, options: PublishOptions, cancel?: number | undefined | null): Promise<bigint>
+  publish(items: Array<Item>, options: PublishOptions, kind?: string | undefined | null, profile?: string | undefined | null, cancel?: number | undefined | null): Promise<bigint>
   open(options: ConfigOptions, check: (arg: CheckRequest) => void, onChange?: ((arg: CheckRequest) => void) | undefined | null, cancel?: number | undefined | null): Promise<ConfigReader>
   history(cancel?: number | undefined | null): Promise<Array<Release>>
   diff(before: number | undefined | null, after: number | undefined | null, showSecrets: boolean, cancel?: number | undefined | null): Promise<Array<ItemChange>>
@@ -293,9 +293,10 @@ export interface Alarm {
 
 /**
  * Accepts a configuration, or rejects it: `refusal` is the reason of the validator, `misfit` the reason why the value
- * does not fit its type. Only the first result for a request has an effect.
+ * does not fit its type, and `unused` the paths for which that has no field. Only the first result for a request has
+ * an effect.
  */
-export declare function answerCandidate(number: number, refusal?: string | undefined | null, misfit?: string | undefined | null): void
+export declare function answerCandidate(number: number, refusal?: string | undefined | null, misfit?: string | undefined | null, unused?: Array<string> | undefined | null): void
 
 /** Returns the result of a health check. Only the first result for a request has an effect. */
 export declare function answerProbe(number: number, health: string, reason: string): void

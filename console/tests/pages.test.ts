@@ -48,7 +48,7 @@ for (const store of ['Folkmoot', 'etcd']) {
         ['canary', 99],
         ['strict', 10],
       ]) {
-        stage.start(['render', `t:${id}`, '--check', `test $(cat $FOLKMOOT_FILE) -le ${most}`], {
+        stage.start(['render', `t:${id}`, '--check', `test $(cat $FOLKMOOT_FILE) -le ${most} -o -e fixed`], {
           FOLKMOOT_READER_ID: id,
         })
       }
@@ -69,6 +69,14 @@ for (const store of ['Folkmoot', 'etcd']) {
       await page.getByRole('link', { name: 'Releases' }).click()
       await expect(ui.row('more traffic')).toContainText('127.0.0.1')
       await expect(ui.row('Release 3')).toContainText(/failed\s*on strict/)
+
+      stage.file('fixed', '')
+      await expect(ui.main).toContainText('Release 3 failed on strict')
+      await ui.button('Retry').click()
+      await ui.confirm()
+      await expect(ui.row('Release 3')).toContainText('stable')
+      await expect(ui.button('Retry')).toHaveCount(0)
+
       await ui.button('Roll back to this', 'Release 1').click()
       await expect(ui.dialog.locator('ins')).toContainText('rps: 10')
       await ui.confirm()

@@ -239,6 +239,37 @@ test('a namespace with recipients takes no secret in the clear', async ({ stage,
   await expect(ui.main).toContainText('Type no secret here')
 })
 
+test('one value changes in place beside an encrypted secret, without its key', async ({ stage, ui }) => {
+  await stage.members()
+  const schema = stage.file('s.json', '{"properties":{"password":{"writeOnly":true}}}')
+  const all = '# The pool.\npassword: hunter1\ndb:\n  idle: 2\n  pool: 10\n'
+  const prod = '---\nspring.config.activate.on-profile: prod\ndb: {pool: 50}\n'
+  const recipient = await stage.run('config keygen key')
+  await stage.run('config set shop _.yaml', all + prod, '--schema', schema, '--recipients', recipient)
+  const stored = async () => String(await stage.get('config/shop/items/_.yaml'))
+  const before = await stored()
+
+  await stage.open('configuration?namespace=shop&tab=values')
+  await ui.button('Edit', 'db.pool').last().click()
+  await expect(ui.dialog).toContainText('folkmoot config set shop db.pool 50 --profile prod')
+  await ui.confirm({ Value: '60' })
+  await expect(ui.main).toContainText(/Releases\s*2/)
+  await ui.button('Delete', 'db.idle').click()
+  await ui.confirm()
+
+  expect(await stored()).toBe(before.replace('pool: 50', 'pool: 60').replace('  idle: 2\n', ''))
+  await expect(ui.row('password')).toContainText('***')
+  await expect(ui.button('Edit', 'password')).toHaveCount(0)
+
+  // An item whose name looks like a path must not stand for the value in the file.
+  await stage.run('config set web _.yaml', 'db: {pool: 1}')
+  await stage.run('config set web db.pool stray --kind item')
+  await stage.open('configuration?namespace=web&tab=values')
+  await ui.button('Delete', 'stray').click()
+  await ui.dialog.getByRole('button', { name: 'Delete' }).click()
+  await expect(ui.dialog).toContainText('edit its item')
+})
+
 test('the first page has less than 150 KB, and all files less than 500 KB', async ({ stage, page, ui }) => {
   await stage.members()
   let first = 0

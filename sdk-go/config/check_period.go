@@ -3,7 +3,6 @@ package config
 import (
 	"cmp"
 	"context"
-	"errors"
 	"time"
 
 	"github.com/folkmoot/folkmoot/sdk-go/internal/store"
@@ -39,7 +38,6 @@ func (d *delivery[T]) startCallback() {
 	}
 	old := cmp.Or(d.applied, &parsed[T]{})
 	next := d.delivered.parsed
-	lastGood := cmp.Or(d.accepted, d.delivered)
 	outcome := make(chan error, 1)
 
 	d.needsCall = false
@@ -49,11 +47,7 @@ func (d *delivery[T]) startCallback() {
 	d.overdue = time.Tick(slowCallbackInterval)
 
 	d.tasks.start(func(ctx context.Context) {
-		err := withoutPanic(func() error { return d.apply(ctx, old.value, next.value) })
-		if err != nil {
-			err = errors.New(d.censor.reason(err, old.tree, next.tree, lastGood.tree))
-		}
-		outcome <- err
+		outcome <- withoutPanic(func() error { return d.apply(ctx, old.value, next.value) })
 	})
 }
 
@@ -68,7 +62,7 @@ func (d *delivery[T]) endCallback(ctx context.Context, err error) {
 	case err == nil:
 		d.accept()
 	default:
-		reason := "configuration rejected by the change callback: " + err.Error()
+		reason := &applicationError{step: "configuration rejected by the change callback", cause: err}
 		d.fail(ctx, d.delivered.fault(store.Rejected, d.name, reason))
 	}
 }
@@ -84,11 +78,11 @@ func (d *delivery[T]) fail(ctx context.Context, cause error) {
 
 	if replacement == nil {
 		d.isChecking = false
-		d.failing = &failure{reason: messageOf(cause)}
+		d.failing = &failure{reason: cause}
 		return
 	}
 	if wasTarget {
-		d.rejection = &failure{reason: messageOf(cause), blamesRelease: d.failing == nil}
+		d.rejection = &failure{reason: cause, blamesRelease: d.failing == nil}
 	}
 	d.deliver(replacement)
 }

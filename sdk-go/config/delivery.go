@@ -6,8 +6,6 @@ import (
 	"reflect"
 	"slices"
 	"time"
-
-	"github.com/folkmoot/folkmoot/sdk-go/internal/store"
 )
 
 // keyFileInterval is the time between two looks at the key file, while a release with secrets is invalid.
@@ -15,7 +13,7 @@ const keyFileInterval = time.Second
 
 // failure is the reason why the program does not run a configuration.
 type failure struct {
-	reason string
+	reason error
 	// blamesRelease is set if the program has worked until the newest release, which is therefore the likely cause.
 	blamesRelease bool
 }
@@ -75,7 +73,7 @@ func (d *delivery[T]) run(ctx context.Context, updates <-chan update) {
 		d.publish()
 
 		if d.accepted == nil && d.failing != nil && !d.isChecking {
-			d.opened <- store.Errorf(store.Rejected, "%s", d.failing.reason)
+			d.opened <- d.failing.reason
 			return
 		}
 		if d.accepted != nil && !isOpen {
@@ -126,6 +124,8 @@ func (d *delivery[T]) handleUpdate(ctx context.Context, message update) {
 
 // receive makes the store's content the target, or announces that it is invalid.
 func (d *delivery[T]) receive(ctx context.Context, newest *received) {
+	d.hasSeenSecrets = d.hasSeenSecrets || newest.mayHaveSecrets
+
 	hasSameItems := d.newest != nil && d.newest.layers.equal(newest.layers)
 	// Another reader has only changed the state of the release, which needs neither a validation nor a new response.
 	if hasSameItems && !d.isTooLarge && newest.differsOnlyInState(d.newest) {
@@ -157,7 +157,7 @@ func (d *delivery[T]) receive(ctx context.Context, newest *received) {
 	case d.invalid == nil && d.rejection == nil:
 		d.rejected = nil
 	case d.invalid == nil && d.rejected == nil:
-		d.announceRejection(newest.revision, store.Errorf(store.Rejected, "%s", d.rejection.reason))
+		d.announceRejection(newest.revision, d.rejection.reason)
 	}
 }
 
@@ -270,18 +270,20 @@ func (d *delivery[T]) progress() progress {
 	hasTriedTarget := d.isTargetDelivered() && !d.isChecking
 	objection := d.rejection
 	if d.invalid != nil {
-		objection = &failure{reason: messageOf(d.invalid), blamesRelease: true}
+		objection = &failure{reason: d.invalid, blamesRelease: true}
 	} else if hasTriedTarget {
 		objection = d.failing
 	}
 	if objection != nil {
-		now.rejection = objection.reason
+		// Each reason that reaches the store passes here, whether it ends up in a report or in a release's state.
+		now.rejection = reasonForStore(objection.reason, d.hasSeenSecrets)
 		// The failure of a program that has never worked is no evidence against a release.
 		if objection.blamesRelease && d.accepted != nil {
 			now.outcome = outcomeRejected
 		}
 	} else if hasTriedTarget {
 		now.outcome = outcomeAccepted
+		now.unused = d.delivered.unused
 	}
 
 	switch {

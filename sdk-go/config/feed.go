@@ -35,7 +35,8 @@ type received struct {
 	revisions []int64
 	statuses  statuses
 	// version is equal for all readers that have received the same writes. It reveals nothing about the values.
-	version string
+	version        string
+	mayHaveSecrets bool
 }
 
 func (r *received) differsOnlyInState(other *received) bool {
@@ -203,6 +204,7 @@ func (f *feed) read() *received {
 		namespace := f.namespaces[index]
 		layer, items := readLayer(namespace, view, f.identity)
 		all.layers[namespace] = items
+		all.mayHaveSecrets = all.mayHaveSecrets || mayHaveSecrets(namespace, view)
 		all.releases = append(all.releases, layer.release)
 		all.revisions = append(all.revisions, view.Revision())
 		writes = append(writes, []any{layer.retries, writesOf(namespace, view, items)})
@@ -259,6 +261,22 @@ func readLayer(namespace string, view *store.View, reader *identity) (status, it
 		s.fallback = stable
 	}
 	return s, items
+}
+
+// mayHaveSecrets reports whether the namespace's schema marks a secret, or the reader cannot tell because the head is
+// unreadable.
+func mayHaveSecrets(namespace string, view *store.View) bool {
+	if isPlain(namespace) {
+		// Such a prefix can cover the items of a namespace.
+		return strings.HasPrefix(namespace, "config/")
+	}
+	key := keyOf(namespace, headName)
+	stored := view.Get(key)
+	if stored == nil {
+		return view.Keys().Key != key
+	}
+	var newest head
+	return json.Unmarshal(stored.Value, &newest) != nil || newest.HasSecrets
 }
 
 func itemsOf(namespace string, kvs []*mvccpb.KeyValue) itemSet {

@@ -103,6 +103,8 @@ type head struct {
 	// Oldest is the first release whose state is complete.
 	Oldest  int64    `json:"oldest"`
 	Rollout *rollout `json:"rollout"`
+	// HasSecrets is set if the schema or a kept release marks a secret.
+	HasSecrets bool `json:"has_secrets"`
 }
 
 // rollout describes the readers that receive the staged values.

@@ -58,7 +58,7 @@ func TestCF8_PositionsEqualThoseOfRust(t *testing.T) {
 	}
 }
 
-func TestCF24_TheCiphertextsOfRustDecryptUnlessTheyAreCut(t *testing.T) {
+func TestCF24_TheCiphertextsOfRustDecryptUnlessTheyAreCutOrInAnotherNamespace(t *testing.T) {
 	type vector struct {
 		Key, Ciphertext, Text string
 		IsLiteral             bool `json:"is_literal"`
@@ -66,12 +66,16 @@ func TestCF24_TheCiphertextsOfRustDecryptUnlessTheyAreCut(t *testing.T) {
 	for _, v := range vectors.Load[vector](t, "../testdata/secrets.json") {
 		keys, err := parseKeys(v.Key)
 		must(t, err)
-		secret, err := decrypt(v.Ciphertext, keys)
+		secret, err := decrypt("shop", v.Ciphertext, keys)
 		must(t, err)
 		equal(t, secret, items.Scalar{Text: v.Text, IsLiteral: v.IsLiteral})
 
-		_, err = decrypt(v.Ciphertext[:len(v.Ciphertext)-4], keys)
+		_, err = decrypt("shop", v.Ciphertext[:len(v.Ciphertext)-4], keys)
 		equal(t, err, errDamagedSecret)
+		for _, other := range []string{"sho", "shop2", "Shop", "shop/"} {
+			_, err = decrypt(other, v.Ciphertext, keys)
+			equal(t, err, errOtherNamespace)
+		}
 		_, err = readKeys(v.Key)
 		lacks(t, err.Error(), "AGE-SECRET")
 	}
@@ -102,8 +106,7 @@ func FuzzRecordsFromTheStore(f *testing.F) {
 	f.Fuzz(func(t *testing.T, record []byte) {
 		decodeChanges(record)
 		store.NumberField(record, 1)
-		redact(string(record), string(record[len(record)/2:]))
-		if _, err := decrypt(string(record), nil); err == nil {
+		if _, err := decrypt("shop", string(record), nil); err == nil {
 			t.Fatal("decrypted without a key")
 		}
 

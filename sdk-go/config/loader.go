@@ -24,6 +24,8 @@ type parsed[T any] struct {
 	value  *T
 	tree   map[string]any
 	source Source
+	// unused lists the paths for which the type has no field.
+	unused []string
 }
 
 // candidate is a valid configuration, which the program may still reject. It is immutable. Releases with equal values
@@ -46,11 +48,12 @@ type loader[T any] struct {
 	validate   hook[T]
 	apply      hook[T]
 	validators chan struct{}
-	censor     censor
+	// hasSeenSecrets is never reset, because the application may keep a secret that a release has removed.
+	hasSeenSecrets bool
 }
 
 func newLoader[T any](s *settings) (l *loader[T], err error) {
-	if err := checkTags(reflect.TypeFor[T](), map[reflect.Type]bool{}); err != nil {
+	if err := checkModel(reflect.TypeFor[T](), s.validator != nil); err != nil {
 		return nil, err
 	}
 
@@ -80,14 +83,15 @@ func (l *loader[T]) load(ctx context.Context, stored content, source Source, old
 	}
 	l.warnOfEmptyNamespaces(stored.layers, old.layers)
 
-	if stored.layers.mayHaveCiphertext() {
-		l.censor.hasSeenSecret.Store(true)
-	}
 	var decrypted []items.Layer
 	for _, namespace := range l.namespaces {
-		values, err := decryptItems(stored.layers[namespace], l.keyFile)
+		values, err := decryptItems(namespace, stored.layers[namespace], l.keyFile)
 		if err != nil {
-			return nil, stored.fault(store.InvalidConfig, namespace, err.Error())
+			return nil, stored.fault(store.InvalidConfig, namespace, err)
+		}
+		for path, value := range values {
+			wasDecrypted := string(value) != stored.layers[namespace][path]
+			l.hasSeenSecrets = l.hasSeenSecrets || wasDecrypted
 		}
 		decrypted = append(decrypted, items.Layer{Namespace: namespace, Items: values})
 	}
@@ -97,28 +101,23 @@ func (l *loader[T]) load(ctx context.Context, stored content, source Source, old
 		if located, isLocated := errors.AsType[*items.Error](err); isLocated {
 			namespace = located.Namespace
 		}
-		return nil, stored.fault(store.InvalidConfig, namespace, err.Error())
+		return nil, stored.fault(store.InvalidConfig, namespace, err)
 	}
 
-	// The old values are not replaced yet, because the program may reject the new ones.
-	l.censor.seenValues.add([]any{tree, old.tree})
-	value, unused, err := convert(l.base, tree, alternative, &l.censor)
+	value, unused, err := convert(l.base, tree, alternative)
 	if err != nil {
-		return nil, stored.fault(store.InvalidConfig, l.name, err.Error())
+		return nil, stored.fault(store.InvalidConfig, l.name, err)
 	}
 	if len(unused) > 0 {
 		l.warn("the model has no field for these items; to put a file at the root, name it _ as in _.yaml",
 			"unused", strings.Join(unused, ","))
 	}
 
-	if err := l.runValidator(ctx, old.value, value, tree, alternative, old.tree); err != nil {
-		return nil, stored.fault(store.Rejected, l.name, "configuration rejected by the validator: "+err.Error())
+	if err := l.runValidator(ctx, old.value, value); err != nil {
+		cause := &applicationError{step: "configuration rejected by the validator", cause: err}
+		return nil, stored.fault(store.Rejected, l.name, cause)
 	}
-	return &candidate[T]{&parsed[T]{value, tree, source}, stored}, nil
-}
-
-func (c content) fault(code store.Code, namespace, reason string) error {
-	return store.Errorf(code, "%s namespace=%q revision=%d", reason, namespace, c.revision)
+	return &candidate[T]{&parsed[T]{value, tree, source, unused}, stored}, nil
 }
 
 // messageOf returns the text of an error without its code.
@@ -129,8 +128,7 @@ func messageOf(err error) string {
 	return err.Error()
 }
 
-// runValidator returns an error without the values of the trees.
-func (l *loader[T]) runValidator(ctx context.Context, old, next *T, trees ...any) error {
+func (l *loader[T]) runValidator(ctx context.Context, old, next *T) error {
 	if l.validate == nil {
 		return nil
 	}
@@ -150,12 +148,7 @@ func (l *loader[T]) runValidator(ctx context.Context, old, next *T, trees ...any
 
 	select {
 	case err := <-verdict:
-		// The time for masking does not count against the validator.
-		late := context.Cause(ctx)
-		if err != nil {
-			err = errors.New(l.censor.reason(err, trees...))
-		}
-		return cmp.Or(late, err)
+		return cmp.Or(context.Cause(ctx), err)
 	case <-ctx.Done():
 		return context.Cause(ctx)
 	}

@@ -8,12 +8,14 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"net/url"
 	"reflect"
 	"slices"
 	"strconv"
 	"strings"
 	"time"
 
+	"github.com/folkmoot/folkmoot/sdk-go/internal/items"
 	"github.com/folkmoot/folkmoot/sdk-go/internal/store"
 )
 
@@ -23,6 +25,8 @@ const (
 	faultsMax = 10
 	// pathCharsMax shortens a path in an error or a warning.
 	pathCharsMax = 200
+
+	octalAdvice = "a number with a leading zero could be octal or decimal, so write it like 0o400 or 400"
 )
 
 // node is a place in the tree, with both readings of its value (CF-11).
@@ -55,27 +59,29 @@ func (n node) element(index int) node {
 //
 // The converter copies each map and pointer before it writes to it, because all configurations share the defaults.
 type converter struct {
-	root   node
-	censor *censor
-	fields map[reflect.Type][]field
-	faults []string
-	unused []string
+	fields     map[reflect.Type][]field
+	faults     []string
+	faultPaths []string
+	unused     []string
 }
 
 // convert returns the defaults with the values of the tree, and the paths for which the type has no field. It leaves
 // the selected readings in the tree.
-func convert[T any](defaults T, tree, alternative map[string]any, censor *censor) (*T, []string, error) {
-	c := converter{root: node{value: tree, alternative: alternative}, censor: censor, fields: map[reflect.Type][]field{}}
-	c.fill(reflect.ValueOf(&defaults).Elem(), c.root)
+func convert[T any](defaults T, tree, alternative map[string]any) (*T, []string, error) {
+	c := converter{fields: map[reflect.Type][]field{}}
+	c.fill(reflect.ValueOf(&defaults).Elem(), node{value: tree, alternative: alternative})
 	if len(c.faults) > 0 {
-		return nil, nil, errors.New("configuration does not fit its type: " + strings.Join(c.faults, "; "))
+		cause := errors.New(strings.Join(c.faults, "; "))
+		return nil, nil, &applicationError{"configuration does not fit its type", c.faultPaths, cause}
 	}
 	return &defaults, c.unused, nil
 }
 
 func (c *converter) fault(at node, why string) {
 	if len(c.faults) < faultsMax {
-		c.faults = append(c.faults, fmt.Sprintf("%s path=%q", why, shorten(at.path, pathCharsMax)))
+		path := shorten(at.path, pathCharsMax)
+		c.faults = append(c.faults, fmt.Sprintf("%s path=%q", why, path))
+		c.faultPaths = append(c.faultPaths, path)
 	}
 }
 
@@ -97,7 +103,7 @@ func (c *converter) fill(target reflect.Value, from node) {
 		c.fillTime(target, from)
 	case parsesItself(target.Type()):
 		if err := eitherReading(unmarshal, target, from); err != nil {
-			c.fault(from, c.censor.reason(err, c.root.value, c.root.alternative))
+			c.fault(from, err.Error())
 		}
 	case kind == reflect.Interface && target.NumMethod() == 0:
 		c.fillAny(target, from)
@@ -164,7 +170,7 @@ func (c *converter) fillStruct(target reflect.Value, from node) {
 		case member.value == nil:
 			// A null is no value, so the default stays.
 		case isSet[index]:
-			c.fault(member, "name differs from another one only in case, remove one")
+			c.fault(member, "another name sets the same field, remove one")
 		default:
 			isSet[index] = true
 			if text, isText := member.value.(string); isText && fields[index].isQuoted {
@@ -177,11 +183,16 @@ func (c *converter) fillStruct(target reflect.Value, from node) {
 	for index, field := range fields {
 		switch {
 		case isSet[index]:
+		case len(field.defaults) > 0:
+			// A value from WithDefaults takes precedence.
+			if value := field.in(target); value.IsZero() {
+				c.fill(value, defaultNode(joinPath(from.path, field.names[0]), field.defaults[0]))
+			}
 		case field.isRequired:
-			c.fault(from.member(field.name), "required value is missing")
+			c.fault(from.member(field.names[0]), "required value is missing")
 		case field.isSection:
-			// A missing section may have required fields.
-			c.fillStruct(field.in(target), node{path: joinPath(from.path, field.name)})
+			// A missing section may have required fields and defaults.
+			c.fillStruct(field.in(target), node{path: joinPath(from.path, field.names[0])})
 		}
 	}
 }
@@ -227,16 +238,39 @@ func (c *converter) fillList(target reflect.Value, from node) {
 	}
 }
 
-// eitherReading sets the target to the first reading that fits, or returns the error of the usual reading.
+// eitherReading sets the target to the first reading that fits. If neither does, the error has both reasons.
 func eitherReading(set func(reflect.Value, any) error, target reflect.Value, from node) error {
 	err := set(target, from.value)
-	_, hasAlternative := scalarText(from.alternative)
-	if err != nil && hasAlternative && set(target, from.alternative) == nil {
+	if err == nil {
+		return nil
+	}
+	if text, _ := from.value.(string); items.IsAmbiguousOctal(text) {
+		return fmt.Errorf("%w; %s", err, octalAdvice)
+	}
+	if _, isScalar := scalarText(from.alternative); !isScalar || from.alternative == from.value {
+		return err
+	}
+
+	second := set(target, from.alternative)
+	switch {
+	case second == nil:
 		// Trees are compared to find changes: 1.1 and 1.10 are one number, but two texts.
 		from.replace(from.alternative)
 		return nil
+	case fmt.Sprint(second) == fmt.Sprint(err):
+		return err
 	}
-	return err
+	return fmt.Errorf("%w (or, as %s: %w)", err, kindOf(from.alternative), second)
+}
+
+func kindOf(scalar any) string {
+	switch scalar.(type) {
+	case string:
+		return "a string"
+	case bool:
+		return "a boolean"
+	}
+	return "a number"
 }
 
 // setScalar sets a single value. Its errors never repeat the value.
@@ -303,7 +337,8 @@ func literal(text string) any {
 
 func parsesItself(t reflect.Type) bool {
 	pointer := reflect.PointerTo(t)
-	return pointer.Implements(reflect.TypeFor[json.Unmarshaler]()) ||
+	return t == reflect.TypeFor[url.URL]() ||
+		pointer.Implements(reflect.TypeFor[json.Unmarshaler]()) ||
 		pointer.Implements(reflect.TypeFor[encoding.TextUnmarshaler]())
 }
 
@@ -318,18 +353,19 @@ func unmarshal(target reflect.Value, value any) error {
 		if !isText {
 			return errors.New("expected a text")
 		}
+		if address, isURL := target.Addr().Interface().(*url.URL); isURL {
+			return expect(address.UnmarshalBinary([]byte(text)) == nil, "a URL")
+		}
 		return target.Addr().Interface().(encoding.TextUnmarshaler).UnmarshalText([]byte(text))
 	})
 }
-
-var errPanic = errors.New("panic")
 
 // withoutPanic runs the caller's code. A panic becomes an error, because one release would end all readers at once.
 func withoutPanic(call func() error) error {
 	return store.WithoutGoexit(func() (err error) {
 		defer func() {
 			if cause := recover(); cause != nil {
-				err = fmt.Errorf("%w: %v", errPanic, cause)
+				err = fmt.Errorf("panic: %v", cause)
 			}
 		}()
 		return call()

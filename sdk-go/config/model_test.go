@@ -4,13 +4,9 @@ import (
 	"encoding/json"
 	"fmt"
 	"log/slog"
-	"math/rand/v2"
 	"net/netip"
-	"net/url"
 	"reflect"
 	"runtime"
-	"strconv"
-	"strings"
 	"testing"
 	"time"
 
@@ -40,7 +36,7 @@ type model struct {
 func convertYAML[T any](t *testing.T, defaults T, text string) (*T, []string, error) {
 	tree, alternative, err := items.Trees([]items.Layer{{Items: map[string][]byte{"_.yaml": []byte(text)}}}, nil)
 	must(t, err)
-	return convert(defaults, tree, alternative, new(censor))
+	return convert(defaults, tree, alternative)
 }
 
 func TestCF11_CF12_FieldsSelectTheirReadingAndDefaultsStayUntouched(t *testing.T) {
@@ -48,13 +44,13 @@ func TestCF11_CF12_FieldsSelectTheirReadingAndDefaultsStayUntouched(t *testing.T
 		return model{Common: &Common{"us"}, Ratio: 0.5, Tags: []string{"a", "b"}, Shops: map[int]*shop{1: {1, "p"}}}
 	}
 	defaults := newDefaults()
-	value, unused, err := convertYAML(t, defaults, `{zone: eu, label: 1.10, small: 012, large: 18446744073709551615,
+	value, unused, err := convertYAML(t, defaults, `{zone: eu, label: 1.10, small: 019, large: 18446744073709551615,
   quoted: "7", ratio: null, timeout: 1m30s, address: 10.0.0.1, level: warn, bytes: aGk=, pair: [1, 2], tags: [true],
   shops: {"1": {size: 2, sise: 3}}, free: [1], skipped: x}`)
 	must(t, err)
 
 	equal(t, *value, model{
-		Common: &Common{"eu"}, Text: "1.10", Small: 12, Large: 1<<64 - 1, Quoted: 7, Ratio: 0.5,
+		Common: &Common{"eu"}, Text: "1.10", Small: 19, Large: 1<<64 - 1, Quoted: 7, Ratio: 0.5,
 		Timeout: 90 * time.Second, Address: netip.MustParseAddr("10.0.0.1"), Level: slog.LevelWarn, Bytes: []byte("hi"),
 		Pair: [2]int{1, 2}, Tags: []string{"true"}, Shops: map[int]*shop{1: {2, "p"}}, Free: []any{json.Number("1")},
 	})
@@ -89,8 +85,8 @@ func TestCF4_C11_AMisfitNamesItsPathButNotItsValue(t *testing.T) {
 		"{ZONE: canary, zone: b}": "zone",
 	} {
 		_, _, err := convertYAML(t, model{}, text)
-		contains(t, fmt.Sprint(err), fmt.Sprintf("path=%q", path))
-		lacks(t, err.Error(), "canary")
+		contains(t, reasonForStore(err, true), fmt.Sprintf("path=%q", path))
+		lacks(t, reasonForStore(err, true), "canary")
 	}
 }
 
@@ -107,33 +103,6 @@ func TestCF4_ARequiredValueIsMissingAlsoWithoutItsSection(t *testing.T) {
 	contains(t, fmt.Sprint(err), `required value is missing path="Main/host"`)
 	_, _, err = convertYAML(t, service{}, "main: {host: db}")
 	must(t, err)
-}
-
-func TestC11_TheBytesOfAValueInBase64AreHidden(t *testing.T) {
-	for _, verb := range []string{"%s", "%q", "%x", "%v"} {
-		equal(t, redact("bad key "+fmt.Sprintf(verb, []byte("hunter2")), "aHVudGVyMg=="), "bad key ***")
-	}
-}
-
-func TestC11_NoUsualSpellingOfAValueSurvivesInAMessage(t *testing.T) {
-	alphabet := []rune("JKQXZjkqxz789 \"\\\n%/-ä")
-	random := rand.New(rand.NewPCG(1, 0))
-	for range 500 {
-		secret := "QXZJKQ"
-		for range random.IntN(20) {
-			secret += string(alphabet[random.IntN(len(alphabet))])
-		}
-		forms := []string{secret, strconv.Quote(secret), strings.ToLower(secret), url.PathEscape(secret)}
-		forms = append(forms, shorten(secret, fragmentBytes+2))
-		for _, form := range forms {
-			message := redact("bad value "+form+" here", map[string]any{"list": []any{secret}})
-			contains(t, message, "bad value")
-			if strings.ContainsAny(message, "JKQXZjkqxz789ä") {
-				t.Fatalf("%q repeats %q", message, secret)
-			}
-		}
-	}
-	equal(t, redact("port 80 of 8080 is on, only", json.Number("80"), "on"), "port *** of 8080 is ***, only")
 }
 
 func TestCF12_NestedDefaultsAreMerged(t *testing.T) {
@@ -157,7 +126,7 @@ func TestAMisspeltTagIsRefusedAtAnyDepth(t *testing.T) {
 			Host string `config:"requird"`
 		}
 	}
-	_, err := newLoader[tree](nil)
+	_, err := newLoader[tree](new(settings))
 	contains(t, fmt.Sprint(err), `field="Host" tag="requird"`)
 }
 
@@ -198,7 +167,7 @@ func TestAFieldThatCannotWorkAsDeclaredIsRefused(t *testing.T) {
 			Skipped int `json:"-" config:"required"`
 		}{},
 	} {
-		contains(t, fmt.Sprint(checkTags(reflect.TypeOf(value), map[reflect.Type]bool{})), fmt.Sprintf("field=%q", name))
+		contains(t, fmt.Sprint(checkModel(reflect.TypeOf(value), false)), fmt.Sprintf("field=%q", name))
 	}
 }
 
@@ -206,7 +175,7 @@ func TestEachSpellingOfAnInstantInTOMLFitsATime(t *testing.T) {
 	for _, text := range []string{"2020-01-01T10:00:00Z", "2020-01-01 11:00:00+01:00", "2020-01-01t10:00:00z"} {
 		tree, alternative, err := items.Trees([]items.Layer{{Items: map[string][]byte{"_.toml": []byte("at=" + text)}}}, nil)
 		must(t, err)
-		value, _, err := convert(struct{ At time.Time }{}, tree, alternative, new(censor))
+		value, _, err := convert(struct{ At time.Time }{}, tree, alternative)
 		must(t, err)
 		equal(t, value.At.UTC().Format(time.DateTime), "2020-01-01 10:00:00")
 	}

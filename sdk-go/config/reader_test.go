@@ -34,7 +34,7 @@ func TestCF4_CF17_APublisherWaitsForTheReaderAndRollsBackItsRejection(t *testing
 	equal(t, change.ChangedPaths, []string{"size"})
 
 	contains(t, w.refused("config set shop size many --rollback-on-reject"), "expected an integer")
-	contains(t, w.refused("config set shop size 13 --rollback-on-reject"), "pool refuses {Size:***")
+	contains(t, w.refused("config set shop size 13 --rollback-on-reject"), "pool refuses {Size:13")
 	equal(t, w.run("config get shop size"), "2")
 	equal(t, reader.Current().Size, 2)
 
@@ -46,7 +46,11 @@ func TestCF4_CF17_APublisherWaitsForTheReaderAndRollsBackItsRejection(t *testing
 func TestCF12_AnEmptyNamespaceAndUnusedItemsAreLogged(t *testing.T) {
 	w := newWorld(t)
 	w.watch("a")
-	w.run("config set shop sise 2 --wait")
+	for _, name := range []string{"sise", "size"} {
+		output, err := w.command("config set shop --wait", name, "2").CombinedOutput()
+		must(t, err)
+		equal(t, strings.Contains(string(output), "no reader uses"), name == "sise")
+	}
 	equal(t, strings.Count(w.logged(), "namespace has no items"), 1)
 	contains(t, w.logged(), "unused=sise")
 }
@@ -129,7 +133,7 @@ func TestCF8_ARolloutReachesOnlyItsReaders(t *testing.T) {
 	equal(t, selected.Current().Size, 0)
 }
 
-func TestCF24_ASecretWaitsForItsKeyAndIsInNoCacheLogOrReport(t *testing.T) {
+func TestCF24_ASecretWaitsForItsKeyAndIsInNoCacheOrReport(t *testing.T) {
 	w := newWorld(t)
 	const secret = "hunter2-canary"
 	dir := t.TempDir()
@@ -146,66 +150,31 @@ func TestCF24_ASecretWaitsForItsKeyAndIsInNoCacheLogOrReport(t *testing.T) {
 	w.awaitReport("a", phaseSettled, 3)
 	equal(t, reader.Current().Password, secret)
 
-	contains(t, w.refused("config set shop size 13 --wait"), "change callback: message withheld")
+	contains(t, w.refused("config set shop size 13 --wait"), "change callback; the details may")
 	cache := diskCache{dir: dir, namespaces: []string{"shop"}}
 	contains(t, cache.read().layers["shop"]["password"], ciphertextMark)
-	lacks(t, readOnlyMatch(t, dir+"/*/shop.json")+w.logged()+w.run("get config/shop/readers/ --prefix"), "canary")
+	lacks(t, readOnlyMatch(t, dir+"/*/shop.json")+w.run("get config/shop/readers/ --prefix"), "canary")
 
 	_, err := w.tryWatch("b", WithAgeKeyFile(key), WithValidator(func(context.Context, *shop, *shop) error { panic(secret) }))
-	failsWith(t, err, folkmoot.ErrRejected, "validator: panic: message withheld")
+	failsWith(t, err, folkmoot.ErrRejected, "validator: panic: "+secret)
 	_, err = Watch[struct{ Password net.IP }](t.Context(), w.client, "shop", WithAgeKeyFile(key))
-	failsWith(t, err, folkmoot.ErrInvalidConfig, "message withheld")
-
-	// The program may still hold a secret that no recent release has.
-	w.run("config set shop size 1 --wait")
-	w.run("config delete shop password --wait")
-	w.run("config set shop size 2 --wait")
-	contains(t, w.refused("config set shop size 13 --wait"), "message withheld")
-	lacks(t, w.logged()+w.run("get config/shop/readers/ --prefix"), "pool refuses")
+	failsWith(t, err, folkmoot.ErrInvalidConfig, secret)
 }
 
-func TestC11_ARotatedPlainValueIsInNoLogOrReport(t *testing.T) {
+func TestCF24_AnErrorStaysInTheProcessOnceTheConfigurationHasHadASecret(t *testing.T) {
 	w := newWorld(t)
-	const first = "hunter2-canary"
-	w.run("config set shop password", first)
-	w.watch("a", WithOnChange(func(_ context.Context, _, next *shop) error {
-		if next.Size == 13 {
-			return errors.New("login with " + first + " failed")
-		}
-		return nil
-	}))
+	schema := filepath.Join(t.TempDir(), "schema")
+	must(t, os.WriteFile(schema, []byte(`{"properties": {"password": {"writeOnly": true}}}`), 0o600))
+	w.run("config set base password hunter2 --schema", schema)
+	w.watch("a", WithExtends("base"), WithOnChange(refuseBadSize))
 
-	w.run("config set shop password badger --wait")
-	contains(t, w.refused("config set shop size 13 --wait"), "login with *** failed")
-	lacks(t, w.logged(), "canary")
-}
+	w.run("config delete-namespace base --force")
+	w.run("config set shop size 1 --wait")
+	contains(t, w.refused("config set shop size 13 --wait"), "see the application's log")
 
-func TestABusyItemDisplacesNeitherTheFirstNorTheRecentValues(t *testing.T) {
-	var c censor
-	publish := func(password string, releases int) {
-		for release := range releases {
-			c.seenValues.add(map[string]any{"password": password, "busy": fmt.Sprintf("%04000d", release)})
-		}
-	}
-	publish("ferret", 1)
-	publish("hunter2", 1000)
-	publish("badger", 50)
-
-	equal(t, c.reason(errors.New("tried ferret and hunter2")), "tried *** and ***")
-	equal(t, c.seenValues.replacedBytes < generationBytes+seenValueBytesMax, true)
-}
-
-func TestUnchangedValuesDisplaceNoPassword(t *testing.T) {
-	var unchanged []any
-	for number := range 2 * generationValues {
-		unchanged = append(unchanged, fmt.Sprintf("%08d", number))
-	}
-
-	var c censor
-	for _, password := range []string{"ferret", "hunter2", "badger", "weasel"} {
-		c.seenValues.add(map[string]any{"password": password, "unchanged": unchanged})
-	}
-	equal(t, c.reason(errors.New("tried ferret and hunter2")), "tried *** and ***")
+	contains(t, w.run("get config/shop/head.state"), "rejected by the change callback")
+	lacks(t, w.run("get config/ --prefix"), "pool refuses")
+	contains(t, w.logged(), "pool refuses {Size:13")
 }
 
 func TestCF24_NoReaderStartsWithAPurgedSecret(t *testing.T) {

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"encoding/json"
 	"slices"
+	"strings"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
 )
@@ -13,6 +14,8 @@ const (
 	reportBytesMax    = 20 << 10
 	identityBytesMax  = 4 << 10
 	rejectionCharsMax = 2500
+	// A report has either a rejection or unused paths, so they share their room.
+	unusedBytesMax = 2 << 10
 )
 
 // identity holds the properties by which a rollout selects a reader.
@@ -63,10 +66,26 @@ type report struct {
 	Restart   *batchTerms `json:"restart"`
 	// Version names the newest configuration among readers. It is empty in a namespace that the reader only extends.
 	Version string `json:"version"`
+	// Unused lists dotted paths for which the model has no field, once the reader has accepted the newest configuration.
+	Unused []string `json:"unused,omitempty"`
 
 	key       string
 	createdAt int64
 	writtenAt int64
+}
+
+// reportedPaths returns the first unused paths that fit into a report, with dots as separators.
+func reportedPaths(unused []string) []string {
+	var paths []string
+	size := 0
+	for _, path := range unused {
+		size += len(path)
+		if size > unusedBytesMax {
+			break
+		}
+		paths = append(paths, strings.ReplaceAll(path, "/", "."))
+	}
+	return paths
 }
 
 // parseReport returns nil for a report that is damaged, has no lease, or responds to a future revision (CF-18).

@@ -29,6 +29,7 @@ type progress struct {
 
 	// outcome is empty while the reader has no evidence about the newest configuration.
 	outcome outcome
+	unused  []string
 	// rejection says why the reader does not run the newest configuration.
 	rejection string
 	isLeaving bool
@@ -263,6 +264,7 @@ func (r *reporter) describe(now progress, index int) report {
 
 	process := fmt.Sprintf("%s:%d", hostName(), os.Getpid())
 	entry := report{identity: *r.identity, Process: process, Phase: now.phase, Check: now.check}
+	entry.Unused = reportedPaths(now.unused)
 	if now.releases != nil {
 		entry.Release = now.releases[index]
 	}

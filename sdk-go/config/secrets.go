@@ -17,7 +17,8 @@ import (
 	"github.com/folkmoot/folkmoot/sdk-go/internal/items"
 )
 
-// A ciphertext is a prefix, the fingerprint of its recipients, a colon, and an age file in Base64 (CF-24).
+// A ciphertext is a prefix, the fingerprint of its recipients, a colon, and an age file in Base64 (CF-24). The file
+// holds the line config/NAMESPACE/, and then the value.
 const (
 	ciphertextMark = "folkmoot-age"
 	literalPrefix  = "folkmoot-age-literal:"
@@ -32,7 +33,11 @@ const (
 	headerBytesMax  = 32 << 10
 )
 
-var errDamagedSecret = errors.New("ciphertext of a secret is damaged, publish the secret again")
+var (
+	errDamagedSecret  = errors.New("ciphertext of a secret is damaged, publish the secret again")
+	errOtherNamespace = errors.New(
+		"secret was encrypted for another namespace, read that one by its name, or use `config copy-secret`")
+)
 
 func (l layers) mayHaveCiphertext() bool {
 	for _, stored := range l {
@@ -46,7 +51,7 @@ func (l layers) mayHaveCiphertext() bool {
 }
 
 // decryptItems returns the items of one namespace in the clear. It reads the key file only if there is a secret.
-func decryptItems(stored itemSet, keyFile string) (map[string][]byte, error) {
+func decryptItems(namespace string, stored itemSet, keyFile string) (map[string][]byte, error) {
 	loadKeys := sync.OnceValues(func() ([]age.Identity, error) { return readKeys(keyFile) })
 	count := 0
 	decryptNext := func(ciphertext string) (items.Scalar, error) {
@@ -58,7 +63,7 @@ func decryptItems(stored itemSet, keyFile string) (map[string][]byte, error) {
 		if err != nil {
 			return items.Scalar{}, err
 		}
-		return decrypt(ciphertext, keys)
+		return decrypt(namespace, ciphertext, keys)
 	}
 
 	decrypted := make(map[string][]byte, len(stored))
@@ -72,7 +77,7 @@ func decryptItems(stored itemSet, keyFile string) (map[string][]byte, error) {
 	return decrypted, nil
 }
 
-func decrypt(ciphertext string, keys []age.Identity) (items.Scalar, error) {
+func decrypt(namespace, ciphertext string, keys []age.Identity) (items.Scalar, error) {
 	// A .txt item keeps the line break that a shell has added.
 	_, rest, _ := strings.Cut(strings.TrimSpace(ciphertext), ":")
 	_, encoded, _ := strings.Cut(rest, ":")
@@ -93,7 +98,12 @@ func decrypt(ciphertext string, keys []age.Identity) (items.Scalar, error) {
 	if err != nil {
 		return items.Scalar{}, errDamagedSecret
 	}
-	return items.Scalar{Text: string(text), IsLiteral: strings.HasPrefix(ciphertext, literalPrefix)}, nil
+
+	value, isOwn := strings.CutPrefix(string(text), keyOf(namespace, "")+"\n")
+	if !isOwn {
+		return items.Scalar{}, errOtherNamespace
+	}
+	return items.Scalar{Text: value, IsLiteral: strings.HasPrefix(ciphertext, literalPrefix)}, nil
 }
 
 func hasBoundedHeader(file []byte) bool {

@@ -76,6 +76,15 @@ func checkName(what, name string) error {
 	return cmp.Or(atMost(what+"_bytes", len(name), nameBytesMax), checkSegment(what, name))
 }
 
+// checkNewName refuses a name that would look like another one (C-18). Readers accept such names from other clients.
+func checkNewName(what, name string) error {
+	if strings.TrimSpace(name) != name || strings.ContainsFunc(name, unicode.IsControl) {
+		return invalid("%s name must not begin or end with a space or contain a control character, remove it %s=%q",
+			what, what, name)
+	}
+	return nil
+}
+
 // checkDecoded checks the limits that a reader applies.
 func checkDecoded(instance *Instance) error {
 	return cmp.Or(

@@ -115,7 +115,11 @@ func (r Registry) settingsOf(service, addr string, options []Option) (*settings,
 	instance.Incarnation = uniqueName()
 	instance.ID = cmp.Or(instance.ID, strings.ToLower(instance.Incarnation))
 	instance.TTLSeconds = uint64(chosen.ttl / time.Second)
-	return chosen, checkWritten(instance)
+	return chosen, cmp.Or(
+		checkNewName("namespace", instance.Namespace),
+		checkNewName("service", instance.Service),
+		checkWritten(instance),
+	)
 }
 
 // ID returns the id within the service.

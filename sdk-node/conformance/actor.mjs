@@ -22,7 +22,10 @@ const keysOf = (args) =>
   args.prefix === undefined ? text(args.key) : args.prefix === '' ? all() : prefix(args.prefix)
 const timeoutOf = (args) => number(args.timeout) * 1000 || undefined
 const waiting = (args, signal) => ({ ttl: args.ttl || undefined, timeoutMs: timeoutOf(args), signal })
-const retrying = (args) => ({ retryDelayMs: args.retry_delay && args.retry_delay * 1000, maxAttempts: args.max_attempts })
+const retrying = (args) => ({
+  retryDelayMs: args.retry_delay && args.retry_delay * 1000,
+  maxAttempts: args.max_attempts,
+})
 const leaseOf = (value) => BigInt(`0x${value}`)
 
 function opened(args, ...kinds) {
@@ -99,7 +102,10 @@ const job = (args) => async (tick) => {
 
 const own = (args) => async (partition) => {
   const signal = partition.lostSignal
-  await partition.txn().put(`${text(args.key)}${partition.index}`, text(args.value)).commit({ signal })
+  await partition
+    .txn()
+    .put(`${text(args.key)}${partition.index}`, text(args.value))
+    .commit({ signal })
   if (!signal.aborted) await once(signal, 'abort')
 }
 
@@ -159,10 +165,16 @@ const opens = {
     const limit = args.mode === 'semaphore' ? [number(args.limit)] : []
     return held('lock', await client[method](args.name, ...limit, waiting(args, signal)))
   },
-  'view.open': async (args, signal) => [{ kind: 'view', view: await client.view(text(args.prefix), { signal }) }, {}],
+  'view.open': async (args, signal) => [
+    { kind: 'view', view: await client.view(text(args.prefix), { signal }) },
+    {},
+  ],
   'queue.receive': async (args, signal) => {
     const message = await client.receive(args.name, { ...waiting(args, signal), ...retrying(args) })
-    return [{ kind: 'message', message }, { value: `${message.value}`, attempt: message.attempt }]
+    return [
+      { kind: 'message', message },
+      { value: `${message.value}`, attempt: message.attempt },
+    ]
   },
   'mutex.try_lock': async (args, signal) => held('lock', await mutex(args).tryLock({ signal })),
   'election.campaign': async (args, signal) =>
@@ -194,7 +206,10 @@ const opens = {
     stream(await registry(args).subscribe(text(args.service)), show.serviceEvent),
     {},
   ],
-  'registry.subscribe_all': async (args) => [stream(await registry(args).subscribeAll(), show.serviceEvent), {}],
+  'registry.subscribe_all': async (args) => [
+    stream(await registry(args).subscribeAll(), show.serviceEvent),
+    {},
+  ],
   'registry.balancer': async (args) => {
     const policy = (args.policy || 'round_robin').replace('_', '-')
     return [{ kind: 'balancer', balancer: await registry(args).balancer(text(args.service), { policy }) }, {}]
@@ -318,7 +333,8 @@ const operations = {
       signal,
     }),
   'client.keep_leading': (args, signal) => client.lead(args.name, keepWriting(args), { signal }),
-  'queue.consume': (args, signal) => client.consume(args.name, processMessage(args), { ...retrying(args), signal }),
+  'queue.consume': (args, signal) =>
+    client.consume(args.name, processMessage(args), { ...retrying(args), signal }),
   'client.last_run': async (args, signal) => {
     const run = await client.lastRun(args.name, { signal })
     return run ? { tick: run.tickMs, attempt: run.attempt, state: run.state, error: run.error ?? null } : null
@@ -329,7 +345,9 @@ const operations = {
     value: Number(await client.increment(text(args.key), number(args.by), { signal })),
   }),
   'client.stm': (args, signal) =>
-    client.stm(body(args), { signal }).catch((thrown) => (thrown === BOOM ? { raised: true } : Promise.reject(thrown))),
+    client
+      .stm(body(args), { signal })
+      .catch((thrown) => (thrown === BOOM ? { raised: true } : Promise.reject(thrown))),
   'view.get': async (args) => show.kv(opened(args, 'view').view.get(text(args.key))) ?? null,
   'view.snapshot': async (args) => {
     const { revision, stale, kvs } = opened(args, 'view').view.snapshot()
@@ -339,14 +357,22 @@ const operations = {
     (await opened(args, 'view').view.waitFor(number(args.revision), { signal })) ?? {},
   'view.close': async (args) => taken(args, 'view').view.close() ?? {},
   'barrier.hold': async (args, signal) => ({ changed: await client.holdBarrier(args.name, { signal }) }),
-  'barrier.release': async (args, signal) => ({ changed: await client.releaseBarrier(args.name, { signal }) }),
+  'barrier.release': async (args, signal) => ({
+    changed: await client.releaseBarrier(args.name, { signal }),
+  }),
   'barrier.wait': async (args, signal) =>
     (await client.waitBarrier(args.name, { timeoutMs: timeoutOf(args), signal })) ?? {},
   'barrier.double': (args, signal) =>
-    client.doubleBarrier(args.name, number(args.count), work(args, signal), waiting(args, signal)).then(() => ({})),
-  'queue.enqueue': async (args, signal) => (await client.enqueue(args.name, text(args.value), { signal })) ?? {},
+    client
+      .doubleBarrier(args.name, number(args.count), work(args, signal), waiting(args, signal))
+      .then(() => ({})),
+  'queue.enqueue': async (args, signal) =>
+    (await client.enqueue(args.name, text(args.value), { signal })) ?? {},
   'queue.ack': async (args) => (await taken(args, 'message').message.ack()) ?? {},
-  'queue.release': (args) => taken(args, 'message').message.release().then(() => ({})),
+  'queue.release': (args) =>
+    taken(args, 'message')
+      .message.release()
+      .then(() => ({})),
   'registry.services': async (args, signal) => ({ names: await registry(args).services({ signal }) }),
   'registry.resolve': async (args, signal) =>
     show.instances(await registry(args).resolve(text(args.service), { signal })),
@@ -365,11 +391,19 @@ const operations = {
     return { id }
   },
   'config.get': async (args, signal) => {
-    const item = await client.config(text(args.namespace)).get(text(args.path), { signal })
+    const options = { kind: args.kind, profile: args.profile, signal }
+    const item = await client.config(text(args.namespace)).get(text(args.path), options)
     return item === undefined ? null : `${item}`
   },
   'config.publish': async (args, signal) => {
-    const options = { basedOn: args.based_on ?? undefined, message: args.message, labels: args.attrs, signal }
+    const options = {
+      basedOn: args.based_on ?? undefined,
+      message: args.message,
+      labels: args.attrs,
+      kind: args.kind,
+      profile: args.profile,
+      signal,
+    }
     const revision = await client.config(text(args.namespace)).publish(args.items ?? {}, options)
     return { revision: Number(revision) }
   },
@@ -400,7 +434,12 @@ const operations = {
 }
 
 const release = (one) => ({ ...one, revision: Number(one.revision) })
-const lock = ({ name, holder, waiters, kind }) => ({ name, kind, owner: `${holder.owner}`, waiters: waiters.length })
+const lock = ({ name, holder, waiters, kind }) => ({
+  name,
+  kind,
+  owner: `${holder.owner}`,
+  waiters: waiters.length,
+})
 
 const running = new Map()
 

@@ -91,10 +91,17 @@ stream!(ConfigStream(ConfigStream) -> ConfigEvent, ConfigEvent::from);
 static CANDIDATES: Table<bridge::Candidate> = Table::new();
 
 /// Accepts a configuration, or rejects it: `refusal` is the reason of the validator, `misfit` the reason why the value
-/// does not fit its type. Only the first result for a request has an effect.
+/// does not fit its type, and `unused` the paths for which that has no field. Only the first result for a request has
+/// an effect.
 #[napi]
-pub fn answer_candidate(number: u32, refusal: Option<String>, misfit: Option<String>) {
+pub fn answer_candidate(
+    number: u32,
+    refusal: Option<String>,
+    misfit: Option<String>,
+    unused: Option<Vec<String>>,
+) {
     if let Some(candidate) = CANDIDATES.take(number) {
+        candidate.set_unused(unused.unwrap_or_default());
         match (refusal, misfit) {
             (_, Some(why)) => candidate.misfit(why),
             (Some(why), None) => candidate.reject(why),
@@ -184,10 +191,14 @@ impl Config {
         &self,
         env: &'e Env,
         path: String,
+        kind: Option<String>,
+        profile: Option<String>,
         cancel: Option<u32>,
     ) -> Result<PromiseRaw<'e, Option<Buffer>>> {
         let config = self.0.clone();
-        call(env, cancel, async move { config.get(path).await }, |value| value.as_ref().map(buffer))
+        call(env, cancel, async move { config.get(path, kind, profile).await }, |value| {
+            value.as_ref().map(buffer)
+        })
     }
 
     #[napi]
@@ -206,6 +217,8 @@ impl Config {
         env: &'e Env,
         items: Vec<Item>,
         options: PublishOptions,
+        kind: Option<String>,
+        profile: Option<String>,
         cancel: Option<u32>,
     ) -> Result<PromiseRaw<'e, BigInt>> {
         let items = items.into_iter().map(|item| (item.path, item.value.as_ref().map(bytes))).collect();
@@ -213,7 +226,7 @@ impl Config {
         let based_on = based_on.as_ref().map(signed).transpose()?;
         let options = bridge::PublishOptions { based_on, message, replace, labels, percent, keep };
         let config = self.0.clone();
-        call(env, cancel, async move { config.publish(items, options).await }, BigInt::from)
+        call(env, cancel, async move { config.publish(items, options, kind, profile).await }, BigInt::from)
     }
 
     #[napi]

@@ -116,8 +116,26 @@ function schemaText(schema: unknown): string | undefined {
   throw new TypeError(`schema must be JSON Schema, or a model of zod 4.2 or newer; got ${kind(schema)}`)
 }
 
+/** Whether a name is that of an item, or the dotted path of a value. */
+export type NameKind = 'item' | 'path'
+
+/** Options that decide what an ambiguous name addresses. */
+export interface LookupOptions extends CallOptions {
+  /** Chooses if a name is both an item and a path. */
+  kind?: NameKind | undefined
+  /** Chooses a document by its `on-profile`; an empty text chooses the one without. */
+  profile?: string | undefined
+}
+
+function lookupOf(options: LookupOptions | undefined) {
+  return [
+    check.maybe(options?.kind, (name) => check.oneOf('kind', name, ['item', 'path'])),
+    check.maybe(options?.profile, (profile) => check.text('profile', profile)),
+  ] as const
+}
+
 /** Options of a publication. */
-export interface PublishOptions extends CallOptions {
+export interface PublishOptions extends LookupOptions {
   /** Revision of `items()` after which no item may have changed. */
   basedOn?: Int64 | undefined
   /** Description of the release in the history. */
@@ -147,10 +165,11 @@ export class Config {
     this.#native = config
   }
 
-  /** Returns the stored bytes of one item; `undefined` if it does not exist. */
-  async get(path: string, options?: CallOptions): Promise<Buffer | undefined> {
-    const item = check.text('path', path)
-    return (await call(options, (cancel) => this.#native.get(item, cancel))) ?? undefined
+  /** Returns an item as stored, or the value at a dotted path; `undefined` if it does not exist. */
+  async get(path: string, options?: LookupOptions): Promise<Buffer | undefined> {
+    check.known('options of get', options, ['kind', 'profile', 'signal'])
+    const args = [check.text('path', path), ...lookupOf(options)] as const
+    return (await call(options, (cancel) => this.#native.get(...args, cancel))) ?? undefined
   }
   /** Returns all items, and the revision at which they were read. */
   async items(options?: CallOptions): Promise<{ items: ConfigItem[]; revision: bigint }> {
@@ -160,13 +179,14 @@ export class Config {
       revision,
     })
   }
-  /** Sets one item, and returns the revision. */
+  /** Sets an item or the value at a dotted path such as `db.pool_size`, and returns the revision. */
   set(path: string, value: ItemValue, options?: PublishOptions): Promise<bigint> {
     return this.publish({ [check.text('path', path)]: itemOf(path, value) }, options)
   }
   /**
    * Changes several items in one transaction, and returns the revision. `null` deletes an item. Rejects with
-   * `CONFLICT` if one of the items was changed after the revision `basedOn`.
+   * `CONFLICT` if one of the items was changed after the revision `basedOn`. A dotted path changes that value
+   * in the file that holds it.
    */
   async publish(items: Record<string, ItemValue | null>, options?: PublishOptions): Promise<bigint> {
     check.known('options of publish', options, [
@@ -176,6 +196,8 @@ export class Config {
       'labels',
       'percent',
       'keep',
+      'kind',
+      'profile',
       'signal',
     ])
     const changes = Object.entries(check.record('items', items)).map(([path, value]) => ({
@@ -190,7 +212,8 @@ export class Config {
       percent: check.maybe(options?.percent, (percent) => check.whole('percent', percent, 1, 100)),
       keep: check.maybe(options?.keep, (keep) => check.whole('keep', keep, 2, 1000)),
     }
-    return call(options, (cancel) => this.#native.publish(changes, settings, cancel))
+    const lookup = lookupOf(options)
+    return call(options, (cancel) => this.#native.publish(changes, settings, ...lookup, cancel))
   }
   /** Returns the kept releases, newest first. */
   async history(options?: CallOptions): Promise<Release[]> {
@@ -363,15 +386,23 @@ async function checkCandidate<T>(
   validate: ((old: T | undefined, candidate: T) => unknown) | undefined,
 ): Promise<void> {
   let candidate: T
+  let unusedPaths: string[]
   try {
     candidate = values.of(request.document)
+    unusedPaths = values.isSchema ? unused(parseJson(request.document.json), candidate) : []
   } catch (thrown) {
     return native.answerCandidate(request.number, undefined, faults(thrown) ?? why(thrown))
   }
+  if (unusedPaths.length) {
+    const advice = 'to put a file at the root, name it _ as in _.yaml'
+    warn(`the model has no field for these items; ${advice}`, { unused: unusedPaths.join(',') })
+  }
+
   try {
     const old = request.old ? values.of(request.old) : undefined
     const verdict = await validate?.(old, candidate)
-    native.answerCandidate(request.number, verdict === false ? 'validator returned false' : undefined)
+    const refusal = verdict === false ? 'validator returned false' : undefined
+    native.answerCandidate(request.number, refusal, undefined, unusedPaths)
   } catch (thrown) {
     native.answerCandidate(request.number, why(thrown))
   }
@@ -394,22 +425,35 @@ function unused(tree: unknown, value: unknown): string[] {
   )
 }
 
+const AMBIGUOUS_OCTAL = /^\s*[-+]?0+[1-7][0-7]+\s*$/
+
+/** Throws if a parser has read a string such as `0400` as a decimal number, as `z.coerce` does (CF-11). */
+function checkLeadingZeros(tree: unknown, value: unknown, path: string[]): void {
+  const isNumber = typeof value === 'number' || typeof value === 'bigint'
+  if (isNumber && typeof tree === 'string' && AMBIGUOUS_OCTAL.test(tree) && Number(tree) === Number(value)) {
+    // The native client adds the advice.
+    throw new Error(`ambiguous number path="${path.join('/')}"`)
+  }
+
+  if (typeof tree !== 'object' || tree === null || value == null) return
+  for (const [key, inner] of Object.entries(tree)) {
+    checkLeadingZeros(inner, Object.getOwnPropertyDescriptor(value, key)?.value, [...path, key])
+  }
+}
+
 /** Converts documents to values. Recent ones are cached, so the same document yields the same object. */
 class Values<T> {
+  /** A schema keeps the names of the values that it takes, whereas a function may return anything. */
+  readonly isSchema: boolean
   readonly #parse: (value: unknown) => T
   readonly #known = new Map<number, T>()
 
   constructor(parser: Parser<T>) {
+    this.isSchema = typeof parser !== 'function'
     if (typeof parser === 'function') {
       this.#parse = parser
     } else if (typeof (parser as { parse?: unknown } | undefined)?.parse === 'function') {
-      this.#parse = (tree) => {
-        const value = parser.parse(tree)
-        const paths = unused(tree, value).join(',')
-        const advice = 'to put a file at the root, name it _ as in _.yaml'
-        if (paths) warn(`the model has no field for these items; ${advice}`, { unused: paths })
-        return value
-      }
+      this.#parse = (tree) => parser.parse(tree)
     } else {
       throw new TypeError('parser must be a function or an object with a method parse')
     }
@@ -419,6 +463,8 @@ class Values<T> {
     const known = this.#known.get(document.id)
     if (known !== undefined) return known
     const value = this.#parse(parseJson(document.json))
+    // The parser may have changed its argument.
+    checkLeadingZeros(parseJson(document.json), value, [])
     this.#known.set(document.id, value)
     const first = this.#known.keys().next().value
     if (this.#known.size > 16 && first !== undefined) this.#known.delete(first)

@@ -23,6 +23,8 @@ export type {
   ConfigReader,
   ConfigSource,
   ItemValue,
+  LookupOptions,
+  NameKind,
   Parser,
   PublishOptions,
 } from './config.js'

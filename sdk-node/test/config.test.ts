@@ -1,9 +1,10 @@
 import assert from 'node:assert/strict'
-import { execFileSync } from 'node:child_process'
+import { execFile, execFileSync } from 'node:child_process'
 import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { after, before, test } from 'node:test'
+import { promisify } from 'node:util'
 import { type Client, ConfigError, ConflictError } from 'folkmoot'
 import { z } from 'zod'
 import { BINARY, ETCD, FOLKMOOT, Store } from './support.js'
@@ -188,7 +189,7 @@ test('an invalid initial configuration is rejected with the reason', async () =>
   )
 })
 
-test('a validator rejects by returning false, and no rejection repeats a value', async () => {
+test('a validator rejects by returning false, and its error arrives unchanged', async () => {
   const config = client.config('secret')
   await config.set('password', '123456')
   // A schema that reports its faults as zod does.
@@ -202,7 +203,26 @@ test('a validator rejects by returning false, and no rejection repeats a value',
   reader.close()
   await assert.rejects(config.typed(parse, { validate: async () => false }), /returned false/)
   const validate = (_old: unknown, next: unknown) => assert.fail(JSON.stringify(next))
-  await assert.rejects(config.typed(parse, { validate }), /"password":"\*\*\*"/)
+  await assert.rejects(config.typed(parse, { validate }), /"password":"123456"/)
+})
+
+test('CF-11: a number field rejects an ambiguous octal number', async () => {
+  const config = client.config('octal')
+  await config.publish({ bad: '0400', good: '0o400' })
+
+  for (const number of [z.number(), z.coerce.number(), z.coerce.bigint()]) {
+    await assert.rejects(config.typed(z.object({ bad: number })), /0o400 or 400 path="bad"/)
+  }
+  await using reader = await config.typed(z.object({ bad: z.string(), good: z.number() }))
+  assert.deepEqual(reader.current, { bad: '0400', good: 256 })
+})
+
+test('CF-11: one reading does not hide the error of the other', async () => {
+  const config = client.config('readings')
+  await config.set('size', '5000')
+
+  await assert.rejects(config.typed(z.object({ size: z.number().max(1000) })), /type: Too big/)
+  await assert.rejects(config.typed(z.object({ size: z.string().min(8) })), /as a string: Too small/)
 })
 
 test('objects and tokens are published as JSON, or rejected', async () => {
@@ -287,4 +307,25 @@ test('a publisher encrypts a secret, and only a reader with the key decrypts it'
   assert.equal(reader.current.db.password, 'hunter-2')
   reader.close()
   rmSync(dir, { recursive: true })
+})
+
+test('a wait names a changed value that no schema takes', async () => {
+  const config = client.config('unused')
+  await config.set('db.size', 1)
+  const reader = await config.typed(z.object({ db: z.object({ size: z.number() }) }))
+  const set = (path: string) =>
+    promisify(execFile)(BINARY, [
+      '--endpoints',
+      store.endpoint,
+      'config',
+      'set',
+      'unused',
+      path,
+      '2',
+      '--wait',
+    ])
+
+  assert.match((await set('db.sise')).stderr, /no reader uses .*db\.sise/)
+  assert.doesNotMatch((await set('db.size')).stderr, /no reader uses/)
+  reader.close()
 })

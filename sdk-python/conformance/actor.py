@@ -417,7 +417,8 @@ async def found(actor: Actor, client: folkmoot.Client, op: str, a: Args) -> Any:
         pick.done(a.get("failing") != pick.instance.id)
         return {"id": pick.instance.id}
     if op == "config.get":
-        item = await client.config(a.get("namespace", "")).get(a.get("path", ""))
+        config = client.config(a.get("namespace", ""))
+        item = await config.get(a.get("path", ""), kind=a.get("kind"), profile=a.get("profile"))
         return None if item is None else text(item)
     if op == "config.publish":
         config = client.config(a.get("namespace", ""))
@@ -425,6 +426,8 @@ async def found(actor: Actor, client: folkmoot.Client, op: str, a: Args) -> Any:
             "revision": await config.publish(
                 a.get("items", {}),
                 based_on=a.get("based_on"),
+                kind=a.get("kind"),
+                profile=a.get("profile"),
                 message=a.get("message", ""),
                 labels=a.get("attrs"),
             )

@@ -45,6 +45,11 @@ impl Candidate {
         self.0.old().to_py(py)
     }
 
+    /// Names the dotted paths for which the model has no field.
+    fn set_unused(&self, paths: Vec<String>) {
+        self.0.set_unused(paths);
+    }
+
     /// Accepts the configuration, with this Python object as its value.
     fn accept(&self, object: Py<PyAny>) {
         self.0.accept(Some(Arc::new(object)));
@@ -62,7 +67,7 @@ impl Candidate {
 }
 
 calls! { Config {
-    get(path: String);
+    get(path: String, kind: Option<String>, profile: Option<String>);
     items();
     history();
     diff(before: Option<i64>, after: Option<i64>, show_secrets: bool);
@@ -81,12 +86,14 @@ calls! { Config {
         py: Python<'_>,
         items: Vec<(String, Option<Vec<u8>>)>,
         options: PublishTuple,
+        kind: Option<String>,
+        profile: Option<String>,
     ) -> PyResult<Pending> {
         let (based_on, message, replace, labels, percent, keep) = options;
         let options = bridge::PublishOptions { based_on, message, replace, labels, percent, keep };
         let items = items.into_iter().map(|(path, value)| (path, value.map(bridge::Bytes::from))).collect();
         let config = self.0.clone();
-        start(py, async move { config.publish(items, options).await })
+        start(py, async move { config.publish(items, options, kind, profile).await })
     }
 
     fn open(

@@ -5,12 +5,13 @@ from __future__ import annotations
 import asyncio
 import json
 import logging
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, make_dataclass
+from decimal import Decimal
 from pathlib import Path
-from typing import Any, cast
+from typing import Annotated, Any, NewType, cast
 
 import pytest
-from pydantic import BaseModel, Field, SecretStr
+from pydantic import BaseModel, Field, SecretStr, create_model
 
 import folkmoot
 from folkmoot import (
@@ -85,6 +86,52 @@ async def test_cf_11_cf_12_the_model_selects_the_reading_and_unused_items_are_na
     await eventually("the warnings", warned)
 
 
+Mode = NewType("Mode", int)
+
+
+async def test_cf_11_a_number_field_rejects_an_ambiguous_octal_number(client: Client) -> None:
+    bad = client.config("bad")
+    good = client.config("good")
+    await bad.publish({"_.yaml": "pin: 0123\nmodes: [007, 0400]"})
+    await good.publish({"_.properties": "pin=0123\nmodes[0]=007\nmodes[1]=0o400"})
+
+    for kind in list[int], list[float], list[Decimal], list[Mode], set[int], tuple[int, int | None]:
+        models: list[Any] = [
+            create_model("Model", pin=(str, ...), modes=(kind, ...)),
+            make_dataclass("Model", [("pin", str), ("modes", kind)]),
+        ]
+        for model in models:
+            with pytest.raises(InvalidConfig, match='0o400 or 400 path="modes/1"'):
+                await bad.typed(model)
+            async with good.typed(model) as typed:
+                assert (typed.current.pin, sorted(typed.current.modes)) == ("0123", [7, 256])
+
+
+async def test_cf_12_a_constraint_in_a_plain_dataclass_is_refused(client: Client) -> None:
+    model = make_dataclass("Model", [("sizes", list[Annotated[int, Field(le=10)]])])
+    with pytest.raises(TypeError, match="field=sizes"):
+        await client.config("gw").typed(model)
+
+
+async def test_cf_12_a_wait_names_a_changed_value_that_no_reader_uses(
+    client: Client, caplog: pytest.LogCaptureFixture
+) -> None:
+    class Pool(BaseModel):
+        size: int = 1
+
+    config = client.config("gw")
+    await config.set("_.yaml", "size: 1\nlegacy: 1")
+    async with config.typed(Pool):
+        await config.wait_for_readers(await config.set("size", 2))
+        await config.wait_for_readers(await config.set("sise", 3))
+
+    async def warned() -> bool:
+        return 'unused=["sise"]' in caplog.text
+
+    await eventually("the warning", warned)
+    assert caplog.text.count("no reader uses") == 1
+
+
 class Nested(BaseModel):
     many: list[Limits]
     named: dict[str, Limits]
@@ -98,18 +145,6 @@ async def test_cf_12_unused_items_are_found_in_collections(
     async with client.config("gw").typed(Nested) as typed:
         assert "unused=many.0.a,max_n,named.x.b" in caplog.text
         assert "rate" not in repr(typed)
-
-
-@pytest.mark.parametrize("model", [Login, PlainLogin, dict])
-@pytest.mark.parametrize("path", ["ratio", "version", "password/x", "other"])
-async def test_c_11_a_rejection_repeats_no_value(client: Client, model: Any, path: str) -> None:
-    def validate(_old: object, new: object) -> None:
-        raise ValueError(f"bad: {new!r}")
-
-    await client.config("gw").set(path, "CANARY'\n" * 20)
-    with pytest.raises((InvalidConfig, Rejected)) as raised:
-        await client.config("gw").typed(model, validate=validate)
-    assert "NARY" not in str(raised.value)
 
 
 async def test_a_configuration_is_typed_and_watched(client: Client) -> None:
@@ -225,7 +260,7 @@ async def test_cf_23_only_a_configuration_that_the_callback_accepts_is_reported_
 
         with pytest.raises(Rejected, match="unusable") as raised:
             await config.wait_for_readers(await config.set("mode", "CANARY"))
-        assert "CANARY" not in str(raised.value)
+        assert "CANARY" in str(raised.value), "without secrets, the publisher sees the whole message"
         await expect(("two", "CANARY"), ("CANARY", "two"))
         assert reader.current == {"mode": "two"}
 

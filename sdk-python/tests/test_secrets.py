@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import subprocess
 from pathlib import Path
 from typing import Any
@@ -46,14 +47,15 @@ def test_cf_24_a_publisher_encrypts_and_only_a_reader_with_the_key_decrypts(
 
 @pytest.mark.parametrize("hook", ["validate", "on_change"])
 @pytest.mark.parametrize("is_encrypted", [False, True])
-def test_c_11_a_rotated_secret_is_in_no_log_or_report(
+def test_c_11_an_applications_error_is_in_its_log_but_not_in_the_store(
     store: Store, name: str, tmp_path: Path, caplog: pytest.LogCaptureFixture, hook: str, is_encrypted: bool
 ) -> None:
     first = "hunter2-canary"
+    message = f"login with {first} failed, sent {base64.b64encode(first.encode())!r}"
 
     def reconnect(old: Settings | None, new: Settings) -> None:
         if new.rps == 13:
-            raise ValueError(f"login with {first} failed")
+            raise ValueError(message)
 
     key = tmp_path / "key"
     command = [str(BINARY), f"--endpoints={store.endpoint}", "--command-timeout=60s", "config"]
@@ -71,6 +73,13 @@ def test_c_11_a_rotated_secret_is_in_no_log_or_report(
             refused = subprocess.run(
                 [*command, "set", name, "rps", "13", "--wait"], capture_output=True, text=True
             )
-            assert "login with *** failed" in refused.stderr
-            eventually_sync("the log", lambda: "login with" in caplog.text)
-    assert "canary" not in caplog.text
+            assert "may contain a secret" in refused.stderr
+            eventually_sync("the log", lambda: message in caplog.text)
+
+            # The reason is in the report and in the release's state, and then moves to the next record.
+            read_all = [*command[:-1], "get", f"config/{name}/", "--prefix"]
+            while_failed = subprocess.check_output(read_all)
+            config.set("rps", "14")
+            for stored in while_failed, subprocess.check_output(read_all):
+                assert b"may contain a secret" in stored
+                assert b"login with" not in stored

@@ -106,9 +106,10 @@ class Actor
     when "registry.services" then { names: registry(a).services }
     when "balancer.instances" then handle.instances
     when "balancer.pick" then handle.pick(a[:key]).tap { _1.done(_1.instance.id != a[:failing]) }.instance
-    when "config.get" then config(a).get(a[:path])
+    when "config.get" then config(a).get(a[:path], **a.slice(:kind, :profile))
     when "config.publish"
-      { revision: config(a).publish(a[:items] || {}, labels: a[:attrs] || {}, **a.slice(:based_on, :message)) }
+      options = a.slice(:based_on, :message, :kind, :profile)
+      { revision: config(a).publish(a[:items] || {}, labels: a[:attrs] || {}, **options) }
     when /config\.(history|diff|rollback|promote|abort|readers)/ then config(a).public_send($1, **a.slice(:to))
     when "config.set_schema" then config(a).tap { _1.set_schema(a[:value]) }.schema
     when "config.wait"

@@ -219,10 +219,10 @@ class ClientTest < Minitest::Test
   end
 
   def test_a_reader_decrypts_a_secret_only_with_the_key
-    ciphertext = "folkmoot-age:e58c3de565191792:YWdlLWVuY3J5cHRpb24ub3JnL3YxCi0+IFgyNTUxOSB0cmhzSU" \
-                 "VwT0FLTC9rRE9SaHBHKzBHRzlMa3UwQWtFdmNZVDI1VUJzMzIwCnVUMXZmelh6UStEaGJTZkliU1lkK2" \
-                 "d3NU9nTGYyWlFlczJZOWhKQUJ6U3MKLS0tIFQwemtEbUUrdmJJMVJwWkNnZjVqZzRZdFRhWWZjNzM1cT" \
-                 "NucGRqYVN3NFEKbf2HRiNg5ajvW7wXvF5/1RCIt2OYq/ESfPlx3RnX63PlevLiWGtY"
+    ciphertext = "folkmoot-age:754440e74418485a:YWdlLWVuY3J5cHRpb24ub3JnL3YxCi0+IFgyNTUxOSAyc1R0ZE9KTH" \
+                 "NBN05MZWhQQUs1Zk9YWVdhMDFYdWxDQ2VOeWk0TzdSNmtzCndYeDIzQWlUTk1jZE5IQnQ2RFQyRHJWVjJITn" \
+                 "ptOVpqcnRXQURYMFRla28KLS0tIGFMcVdoTlEwTkQ4RllKMXRUcWx5bUloQ3YzK2sxVEEvN0xqb1UwMFFiRk" \
+                 "0K3NRngILpjNzNVWYi8sno3wtshRSQLDWA6KFjG5ZKk+27LAOUg+k19as853yrXhGzQA=="
     @client.put("config/c/items/password", ciphertext)
     assert_match(/no key is set/, assert_raises(Folkmoot::InvalidConfig) { @client.config("c").typed }.message)
     Dir.mktmpdir do |dir|

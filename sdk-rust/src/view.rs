@@ -143,6 +143,11 @@ impl PrefixView {
         self.table.get(key)
     }
 
+    /// Returns the range that the view follows.
+    pub fn keys(&self) -> &Keys {
+        &self.keys
+    }
+
     pub fn values(&self) -> impl Iterator<Item = &KeyValue> {
         self.table.values()
     }

@@ -54,8 +54,8 @@ arguments:
     registration.deregister: {handle: name!}
     balancer.instances: {handle: name!}
     balancer.pick: {handle: name!, times: integer, key: text, failing: text}
-    config.get: {namespace: text!, path: text!}
-    config.publish: {namespace: text!, items: items!, based_on: saved_integer, message: text, attrs: attrs}
+    config.get: {namespace: text!, path: text!, kind: text, profile: text}
+    config.publish: {namespace: text!, items: items!, based_on: saved_integer, message: text, attrs: attrs, kind: text, profile: text}
     config.history: {namespace: text!}
     config.diff: {namespace: text!}
     config.rollback: {namespace: text!, to: integer}

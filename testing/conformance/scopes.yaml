@@ -25,6 +25,7 @@ go:
     semaphore/: *shared
     cancel/shared-locks: *shared
     config/a-release-is-checked-and-rolled-back: &publishing publishing is left to the command line
+    config/a-path-changes-one-value: *publishing
     config/a-wait-needs-a-reader: *publishing
     config/an-invalid-publication-is-rejected: *publishing
     config/two-writers-do-not-overwrite-each-other: *publishing

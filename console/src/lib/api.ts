@@ -213,12 +213,21 @@ export type ConfigurationState = {
   lagging: number
   rejecting: number
 }
-export type ConfigurationValue = { name: string; text: string; item: string; document: number; is_staged: boolean }
+export type ConfigurationValue = {
+  name: string
+  text: string
+  item: string
+  document: number
+  profile: string | null
+  is_staged: boolean
+  is_editable: boolean
+}
 export type ItemChange = { path: string; before: string | null; after: string | null }
 export type Audience = { labels: Record<string, string>; percent?: number }
 export type Publication = Audience & {
   namespace: string
   items: Record<string, string | null>
+  value?: { item: string; path: string; profile: string | null; text: string | null }
   schema?: string
   based_on: number
   message: string
@@ -256,8 +265,8 @@ export type Calls = {
   'config/publish': [Publication, Release | null]
   'config/delete': [{ namespace: string; seen: string }, null]
   'config/conclude': [
-    { namespace: string; seen: string; message: string; action: 'promote' | 'abort' | { rollback: number } },
-    Release,
+    { namespace: string; seen: string; message: string; action: 'promote' | 'abort' | 'retry' | { rollback: number } },
+    Release | null,
   ]
   'events/list': [
     { seconds: number; selector: string | null; instance?: string },

@@ -283,7 +283,7 @@ on_each! {
         let config = client.config("gw".into());
         let set = |path: &str, value: &str| vec![(path.to_owned(), Some(text(value)))];
         let base = client.config("base".into());
-        base.publish(set("timeout", "10"), Default::default()).await.expect("publishes");
+        base.publish(set("timeout", "10"), Default::default(), None, None).await.expect("publishes");
         let check = Arc::new(AtMost::default());
         let options = ConfigOptions {
             extends: vec!["base".into()],
@@ -293,9 +293,9 @@ on_each! {
         let reader = config.open(options.clone(), Some(check.clone()), None).await.expect("opens");
         let changes = reader.watch().expect("no fork");
         assert_eq!(timeout(next!(changes)), 10);
-        config.publish(set("timeout", "500"), Default::default()).await.expect("publishes");
+        config.publish(set("timeout", "500"), Default::default(), None, None).await.expect("publishes");
         assert_eq!(timeout(next!(changes)), 500);
-        config.publish(set("timeout", "5000"), Default::default()).await.expect("publishes");
+        config.publish(set("timeout", "5000"), Default::default(), None, None).await.expect("publishes");
         let ConfigEventRecord::Rejected { error, .. } = next!(changes) else { panic!("expected Rejected") };
         assert_eq!(error.code, "REJECTED");
         assert!(error.message.contains("too much"), "{error}");

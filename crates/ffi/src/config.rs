@@ -79,6 +79,10 @@ impl Candidate {
         self.0.old().map(json)
     }
 
+    pub fn set_unused(&self, paths: Vec<String>) {
+        self.0.set_unused(paths);
+    }
+
     pub fn accept(&self) {
         self.0.accept(None);
     }
@@ -103,16 +107,23 @@ pub struct NativeConfig(pub(crate) bridge::Config);
 
 #[uniffi::export]
 impl NativeConfig {
-    pub fn get(&self, call: i64, path: String) {
-        start_call!(call, self.0 => get(path));
+    pub fn get(&self, call: i64, path: String, kind: Option<String>, profile: Option<String>) {
+        start_call!(call, self.0 => get(path, kind, profile));
     }
 
     pub fn items(&self, call: i64) {
         start_call!(call, self.0 => items());
     }
 
-    pub fn publish(&self, call: i64, items: HashMap<String, Option<Bytes>>, options: bridge::PublishOptions) {
-        start_call!(call, self.0 => publish(items.into_iter().collect(), options));
+    pub fn publish(
+        &self,
+        call: i64,
+        items: HashMap<String, Option<Bytes>>,
+        options: bridge::PublishOptions,
+        kind: Option<String>,
+        profile: Option<String>,
+    ) {
+        start_call!(call, self.0 => publish(items.into_iter().collect(), options, kind, profile));
     }
 
     pub fn history(&self, call: i64) {

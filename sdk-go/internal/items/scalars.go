@@ -23,6 +23,7 @@ const (
 )
 
 const (
+	octal       = 8
 	decimal     = 10
 	utf16Digits = 4
 )
@@ -35,6 +36,23 @@ var (
 	digitsOfRadix = map[int]string{2: "01", 8: "01234567", 10: "0123456789", 16: "0123456789abcdefABCDEF"}
 )
 
+// Plain returns both readings of a value without a format.
+func Plain(text string) (value, alternative any) {
+	return readPlain(text, defaultReading), readPlain(text, alternativeReading)
+}
+
+// IsAmbiguousOctal reports whether a text such as 0400 is one number in octal, and another in decimal.
+func IsAmbiguousOctal(text string) bool {
+	_, digits := splitSign(strings.ReplaceAll(strings.TrimSpace(text), "_", ""))
+	return hasOnlyDigits(digits, octal) && digits[0] == '0' && len(strings.TrimLeft(digits, "0")) > 1
+}
+
+func isOctal(text string) bool {
+	_, unsigned := splitSign(text)
+	radix, digits := splitRadix(unsigned)
+	return radix == octal && hasOnlyDigits(digits, octal)
+}
+
 // readPlain reads a value without a format. By default it is a text, unless a boolean or a number prints the same.
 func readPlain(text string, r reading) any {
 	var typed any
@@ -44,6 +62,8 @@ func readPlain(text string, r reading) any {
 		typed = trimmed == "true"
 	case isInteger(trimmed):
 		typed, err = parseInteger(trimmed, decimal)
+	case isOctal(trimmed):
+		typed, err = parseInteger(strings.Replace(trimmed, "0o", "", 1), octal)
 	case isFloat(trimmed):
 		typed, err = parseFloat(trimmed)
 	}

@@ -96,6 +96,9 @@ func (s *Store) newView(keys Keys) *View {
 	return v
 }
 
+// Keys returns the range that the view follows.
+func (v *View) Keys() Keys { return v.keys }
+
 // Revision returns the revision of the keys.
 func (v *View) Revision() int64 { return v.table.revision }
 

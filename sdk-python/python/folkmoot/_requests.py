@@ -29,6 +29,7 @@ from ._types import (
     LeaseTtl,
     Member,
     MemberStatus,
+    NameKind,
     OnConflict,
     Permission,
     Policy,
@@ -370,6 +371,14 @@ def health(value: object, argument: str) -> str:
 def policy(value: object) -> str:
     """Validate the policy of a balancer."""
     return enc.choice(value, "policy", Policy)
+
+
+def lookup(kind: object, profile: object) -> tuple[str | None, str | None]:
+    """Validate the options that decide what an ambiguous name addresses."""
+    return (
+        None if kind is None else enc.choice(kind, "kind", NameKind),
+        None if profile is None else enc.text(profile, "profile", empty=True),
+    )
 
 
 def publication(changes: object) -> list[tuple[str, bytes | None]]:

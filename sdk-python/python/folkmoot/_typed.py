@@ -10,6 +10,7 @@ import inspect
 import json
 import logging
 import os
+import re
 import sys
 import types
 import typing
@@ -41,6 +42,7 @@ def parser(model: object) -> Callable[[str], Any]:
         return typing.cast("Callable[[str], Any]", from_json)
     if isinstance(model, type) and dataclasses.is_dataclass(model):
         dataclass_type: type[Any] = model
+        _refuse_constraints(model, model.__name__, set())
         return lambda text: build(dataclass_type, json.loads(text), "")
     if callable(model):
         make: Callable[[Any], Any] = model
@@ -49,6 +51,27 @@ def parser(model: object) -> Callable[[str], Any]:
         "model must be a pydantic model, a dataclass or a callable that takes a dict, "
         f"not {type(model).__name__}"
     )
+
+
+_VALIDATION_PACKAGES = ("pydantic", "annotated_types", "msgspec")
+
+
+def _refuse_constraints(kind: Any, name: str, visited: set[type]) -> None:
+    """Raise if a plain dataclass has a constraint such as ``Field(le=10)``, which nothing would check."""
+    if not isinstance(kind, type) and type(kind).__module__.partition(".")[0] in _VALIDATION_PACKAGES:
+        raise TypeError(f"constraint has no effect in a plain dataclass, use a pydantic model field={name}")
+    for argument in get_args(kind):
+        _refuse_constraints(argument, name, visited)
+
+    if not isinstance(kind, type) or kind in visited or hasattr(kind, "__pydantic_fields__"):
+        return
+    visited.add(kind)
+    if dataclasses.is_dataclass(kind):
+        # An unknown name in an annotation is reported when the dataclass is built.
+        with suppress(NameError):
+            hints = typing.get_type_hints(kind, include_extras=True)
+            for field in dataclasses.fields(kind):
+                _refuse_constraints(hints[field.name], field.name, visited)
 
 
 def schema_text(schema: Any) -> str | None:
@@ -95,9 +118,11 @@ def checker(
         tree = json.loads(candidate.json())
         try:
             new = parse(candidate.json())
-            if isinstance(model, type) and (unused := ",".join(_unused(new, tree))):
+            _check_leading_zeros(new, tree, "")
+            if isinstance(model, type) and (unused := list(_unused(new, tree))):
+                candidate.set_unused(unused)
                 advice = "to put a file at the root, name it _ as in _.yaml"
-                log.warning("the model has no field for these items; %s unused=%s", advice, unused)
+                log.warning("the model has no field for these items; %s unused=%s", advice, ",".join(unused))
         except BaseException as error:  # noqa: BLE001
             candidate.misfit(_faults(error, tree))
             return
@@ -181,6 +206,47 @@ def _answer(
     decide(lambda: callback(candidate.old(), new))
 
 
+_AMBIGUOUS_OCTAL = re.compile(r"\s*[-+]?0[0_]*[1-7]_*[0-7][0-7_]*\s*")
+
+
+def _check_leading_zeros(built: Any, tree: Any, path: str) -> None:
+    """Raise if the model has read a string such as ``0400`` as a decimal number, as pydantic does (CF-11)."""
+    built = _unwrap(built)
+    if isinstance(tree, str):
+        is_number = isinstance(built, (int, float, Decimal))
+        if is_number and _AMBIGUOUS_OCTAL.fullmatch(tree) and built == Decimal(tree):
+            # The native client adds the advice.
+            raise ValueError(f'ambiguous number path="{path}"')
+        return
+
+    for key, value, written in _members(built, tree):
+        _check_leading_zeros(value, written, _join(path, str(key)))
+
+
+def _unwrap(built: Any) -> Any:
+    """Return the value within an enum, or within pydantic's ``RootModel`` or ``Secret``."""
+    if isinstance(built, enum.Enum):
+        return built.value
+    if getattr(type(built), "__pydantic_root_model__", False):
+        return _unwrap(built.root)
+    return built.get_secret_value() if hasattr(type(built), "get_secret_value") else built
+
+
+def _members(built: Any, tree: Any) -> Iterator[tuple[object, Any, Any]]:
+    """Yield each key of ``tree`` with what the model has made of its value, and with that value."""
+    if isinstance(tree, list) and isinstance(built, (set, frozenset)):
+        by_digits: dict[str, Any] = {str(member): member for member in built}
+        for index, written in enumerate(tree):
+            yield index, by_digits.get(str(written).lstrip("+0")), written
+    elif isinstance(tree, list) and isinstance(built, Sequence):
+        yield from zip(range(len(tree)), built, tree, strict=False)
+    elif isinstance(tree, dict):
+        fields = _model_fields(built) if hasattr(type(built), "model_fields_set") else _fields(built)
+        # The keys of a dictionary may have become numbers.
+        by_name = {str(_unwrap(key)): value for key, value in (fields or {}).items()}
+        yield from ((key, by_name.get(key), written) for key, written in tree.items())
+
+
 def _unused(built: Any, tree: Any) -> Iterator[str]:
     """Yield the paths in ``tree`` for which a dataclass or a pydantic model has no field."""
     if isinstance(tree, list) and isinstance(built, (list, tuple)):
@@ -202,9 +268,14 @@ def _fields(built: Any) -> dict[Any, Any] | None:
         return {field.name: getattr(built, field.name) for field in dataclasses.fields(built) if field.init}
     if getattr(built, "model_extra", {}) is not None or built.__pydantic_root_model__:
         return None
+    return _model_fields(built)
+
+
+def _model_fields(built: Any) -> dict[Any, Any]:
+    """Return the values of a pydantic model by their names and aliases."""
     fields: dict[Any, Any] = {}
     for name in built.model_fields_set:
-        alias = built.__class__.model_fields[name].validation_alias
+        alias = getattr(built.__class__.model_fields.get(name), "validation_alias", None)
         for key in [name, *getattr(alias, "choices", [alias])]:
             fields[getattr(key, "path", [key])[0]] = getattr(built, name)
     return fields
@@ -270,6 +341,8 @@ def build(kind: Any, value: Any, path: str) -> Any:
             if type(choice) is type(value) and choice == value:
                 return value
         raise _misfit(path, " or ".join(repr(choice) for choice in args), value)
+    if isinstance(kind, typing.NewType):
+        return build(kind.__supertype__, value, path)
     if origin is typing.Annotated:
         return build(args[0], value, path)
     if isinstance(kind, type) and issubclass(kind, enum.Enum):

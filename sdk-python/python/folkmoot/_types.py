@@ -419,6 +419,9 @@ ReleaseKind = Literal["publish", "rollback", "rollout", "promote", "abort", "sch
 """The cause of a release. Plain puts and deletions of items are ``outside``."""
 
 
+NameKind = Literal["item", "path"]
+"""Whether a name is that of a configuration item, or the dotted path of a value."""
+
 ReleaseState = Literal["pending", "stable", "failed"]
 """What the readers have found out about a release."""
 

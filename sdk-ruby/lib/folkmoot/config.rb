@@ -5,7 +5,11 @@ module Folkmoot
   class Config
     def initialize(handle) = @handle = handle
 
-    def get(path) = Calls.await { @handle.get(_1, Arg.text(path, :path)) }
+    # Returns an item as stored, or the value at a dotted path. +kind+ (+:item+ or +:path+) chooses if a name is both,
+    # and +profile+ if several documents have the value. +publish+ takes the same names and options.
+    def get(path, kind: nil, profile: nil)
+      Calls.await { @handle.get(_1, Arg.text(path, :path), kind&.to_s, Arg.optional(:text, profile, :profile)) }
+    end
 
     def items = Calls.await { @handle.items(_1) }
 
@@ -15,12 +19,13 @@ module Folkmoot
     #
     # The change is one release, which +message+ describes. +replace+ removes all other items. +labels+ and +percent+
     # limit it to some readers, until +promote+ or +abort+. +keep+ sets how many releases the namespace keeps.
-    def publish(items, based_on: nil, message: "", replace: false, labels: {}, percent: nil, keep: nil)
+    def publish(items, based_on: nil, message: "", replace: false, labels: {}, percent: nil, keep: nil,
+                kind: nil, profile: nil)
       items = Arg.table(items, :items, &:itself).to_h { |path, value| [path, encode(path, value)] }
       numbers = { based_on:, percent:, keep: }.each { |name, value| Arg.optional(:integer, value, name) }
       options = Raw::PublishOptions.new(message: Arg.text(message, :message), labels: labels_of(labels),
                                         **numbers, **Arg.flags(replace:))
-      Calls.await { @handle.publish(_1, items, options) }
+      Calls.await { @handle.publish(_1, items, options, kind&.to_s, Arg.optional(:text, profile, :profile)) }
     end
 
     # Returns the kept releases, newest first.

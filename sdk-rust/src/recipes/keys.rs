@@ -1,4 +1,4 @@
-//! Names of the keys in the queue of a lock or an election.
+//! The rules for names, and the keys in the queue of a lock or an election.
 
 use bytes::Bytes;
 
@@ -23,6 +23,17 @@ pub(crate) fn first(name: &str) -> Get {
 pub(crate) fn check_name(name: &str) -> Result<()> {
     if name.is_empty() || name.ends_with('/') {
         return Err(Error::invalid(format!("name must not be empty or end with a slash name={name:?}")));
+    }
+    Ok(())
+}
+
+/// Refuses a name that would look like another one (C-18). Only creation checks this, so that whatever another client
+/// has stored can still be read and deleted.
+pub(crate) fn check_new_name(what: &str, name: &str) -> Result<()> {
+    let is_padded = name.split('/').any(|segment| segment.trim() != segment);
+    if is_padded || name.contains(char::is_control) {
+        let rule = "must not begin or end with a space or contain a control character";
+        return Err(Error::invalid(format!("{what} name {rule}, remove it {what}={name:?}")));
     }
     Ok(())
 }

@@ -31,17 +31,29 @@ async fn changed<T>(
 }
 
 on_each! {
-    async fn cf_11_c_11_the_type_selects_the_reading_and_errors_hide_values(server) {
+    async fn cf_11_c_11_the_type_selects_the_reading_and_debug_output_hides_values(server) {
         let config = server.client().await.config("gw");
-        config.publish().set("timeout_ms", "0500").set("upstreams.yaml", "[1.10, 007, true]").commit().await.unwrap();
+        config.publish().set("timeout_ms", "0900").set("upstreams.yaml", "[1.10, 007, true]").commit().await.unwrap();
         let read = config.typed::<Gateway>().open().await.unwrap();
-        assert_eq!((read.current().timeout_ms, &*read.current().upstreams.join(" ")), (500, "1.10 007 true"));
+        assert_eq!((read.current().timeout_ms, &*read.current().upstreams.join(" ")), (900, "1.10 007 true"));
         let publish = config.publish().set("timeout_ms", "hunter2");
         publish.clone().commit().await.unwrap();
         // Another kind of reader would start with the release of the first, once that has reported it.
         let error = config.typed::<Gateway>().once().open().await.unwrap_err();
-        let printed = format!("{read:?} {publish:?} {error}");
-        assert!(printed.contains(r#"path="timeout_ms""#) && !printed.contains("hunter2") && !printed.contains("1.10"), "{printed}");
+        assert!(error.message().contains(r#"path="timeout_ms""#), "{error}");
+        let printed = format!("{read:?} {publish:?}");
+        assert!(!printed.contains("hunter2") && !printed.contains("1.10"), "{printed}");
+    }
+
+    async fn cf_27_concurrent_edits_of_one_file_all_take_effect(server) {
+        let config = server.client().await.config("gw");
+        config.publish().set("_.yaml", "db: {a: 1, b: 1, c: 1} # kept").commit().await.unwrap();
+
+        let edits = [config.publish().set("db.a", "2"), config.publish().remove("db.b"), config.publish().set("db.c", "3")];
+        futures_util::future::try_join_all(edits.map(|edit| edit.commit())).await.unwrap();
+
+        assert_eq!(config.get("_.yaml").await.unwrap().unwrap(), "db: {a: 2, c: 3} # kept");
+        assert_eq!(config.get("db.c").await.unwrap().unwrap(), "3");
     }
 
     async fn cf_4_a_config_watch_converts_into_a_stream(server) {

@@ -70,7 +70,7 @@ on_each! {
         let ConfigEvent::Changed(second) = reader.next().await.unwrap() else { panic!("no second change") };
         reader.confirm(&second, Err("login with hunter2 failed".into())).await;
         let error = config.wait(revision).finish().await.unwrap_err();
-        assert!(error.message().contains("login with *** failed"), "{error}");
+        assert!(error.message().contains("could not be applied") && !error.message().contains("login"), "{error}");
 
         let check = |_: Option<&Value>, new: &Value| if new["pin"] == "hunter2" { Err("wrong") } else { Ok(()) };
         let mut late = config.typed().validate(check).open().await.unwrap();
@@ -92,7 +92,8 @@ on_each! {
             }
         }
         let error = config.wait(newest).finish().await.unwrap_err();
-        assert!(error.message().contains("pool with *** failed"), "{error}");
+        let stored = format!("{error} {:?}", config.history().await.unwrap());
+        assert!(stored.contains("could not be applied") && !stored.contains(" with hunter"), "{stored}");
     }
 
     async fn cf_14_a_change_from_outside_of_any_size_is_recorded(server) {

@@ -269,7 +269,7 @@ def test_cf_24_text_that_would_escape_the_encryption_or_the_decryption_is_refuse
     ciphertext = shop.run("encrypt shop", text="a long password").strip()
     for text in f"token: ' {ciphertext}'", f"url: pg://u:{ciphertext}@h":
         assert "part of a value" in shop.refuses("set shop _.yaml", text)
-    assert "damaged" in shop.refuses("set shop _.yaml", f"token: {ciphertext[:-28]}")
+    assert "damaged" in shop.refuses("set shop _.yaml", f"token: {ciphertext[:-48]}")
     assert "damaged" in shop.refuses("set shop _.yaml", f"token: {ciphertext[:-4]}", shop.key.flag)
 
 
@@ -315,7 +315,7 @@ def test_cf_24_nothing_is_encrypted_to_unexpected_recipients(stage, monkeypatch)
     intruder = Key(stage, "intruder")
     pin = f"--expect-recipients={shop.key.public}"
     ciphertext = shop.run("encrypt shop", pin, text="x").strip()
-    assert "no recipients" in shop.refuses("set shpo token", ciphertext, shop.key.flag)
+    assert "no recipients" in shop.refuses("set shpo token", ciphertext)
     assert "expected" in shop.refuses("set shpo token x", pin)
     assert "no schema" in shop.refuses("schema delete shop")
 
@@ -340,6 +340,69 @@ def test_cf_24_nothing_is_encrypted_to_unexpected_recipients(stage, monkeypatch)
     assert private not in shop.output and shop.key.file.stat().st_mode & 0o077 == 0
     shop.run("delete-namespace shop")
     assert not stage.cli("get", "config/", "--prefix")
+
+
+def test_cf_24_a_ciphertext_of_another_namespace_is_refused_unless_it_is_copied_on_purpose(stage):
+    shop = Shop(stage)
+    key = shop.key
+    same_settings = ["--schema", stage.folder / "schema.json", "--recipients", key.public]
+    shop.run("set pay db.yaml", f"password: {MARK}\nport: 1", *same_settings)
+    theirs = shop.run("encrypt pay", text=MARK).strip()
+    assert "another namespace" in shop.refuses("set shop token", theirs)
+
+    # With a forged fingerprint, only a key reveals the origin.
+    ours = shop.run("encrypt shop", text="x")
+    forged = ":".join(ours.split(":")[:2] + theirs.split(":")[2:])
+    shop.run("set shop token", forged)
+    for line in [
+        f"set shop db.password {forged}",
+        f"recipients set shop {Key(stage, 'thief').public}",
+        "recipients delete shop --decrypt",
+        "get shop --show-secrets",
+        "get shop --tree --show-secrets --extends=pay",
+        "get pay --tree --show-secrets --extends=shop",
+        "copy-secret shop pay token",
+    ]:
+        assert "was encrypted for another namespace" in shop.refuses(line, key.flag), line
+    shop.run("delete shop token")
+    assert "another namespace" in shop.refuses("rollback shop", key.flag)
+    assert MARK not in shop.output
+    assert MARK in shop.run("get shop --tree --show-secrets --extends=pay", key.flag)
+
+    shop.run("set shop _.yaml", "db: {password: old, port: 2}")
+    assert "no key" in shop.refuses("copy-secret pay shop db.password")
+    assert "not an encrypted secret" in shop.refuses("copy-secret pay shop db.port", key.flag)
+    assert "no recipients" in shop.refuses("copy-secret pay plain db.password", key.flag)
+    shop.run("copy-secret pay shop db.password", key.flag)
+    shop.run("copy-secret pay shop db.password unmarked", key.flag)
+    assert shop.tree() == {"db": {"password": MARK, "port": 2}, "unmarked": MARK}
+    assert not has_mark(shop.all_keys())
+
+
+def test_a_publisher_sees_why_a_command_failed_in_spite_of_secrets(stage):
+    shop = Shop(stage)
+    shop.run("set shop token one")
+    shop.start_reader(shop.key)
+    until_current(stage, "shop")
+    assert "variable=APP_A_B" in shop.run("set shop _.yaml --wait", "{a_b: 1, a: {b: 2}}", succeeds=False)
+
+
+def test_cf_24_a_name_that_a_template_computes_from_a_secret_is_not_stored(stage):
+    shop = Shop(stage)
+    shop.run("set shop token shop")
+    template = stage.write("template", '{{ config(config("shop").token).token }}')
+    start(stage, "render", "render", f"{template}:{stage.folder}/rendered", shop.key.flag)
+    until_current(stage, "shop")
+    assert "cannot be read" in shop.run(f"set shop token a/{MARK} --wait", succeeds=False)
+    assert not has_mark(shop.all_keys())
+
+
+def test_a_publication_warns_of_a_secret_outside_its_marked_place(stage):
+    shop = Shop(stage)
+    text = f"db: {{password: {MARK}}}"
+    assert "in the clear" not in shop.run("set shop _.yaml", text)
+    warning = shop.run("set shop application.yaml", text)
+    assert "in the clear" in warning and "application/db/password" in warning and MARK not in warning
 
 
 def test_cf_24_a_plain_put_and_a_new_mark_are_encrypted_by_their_release(stage):
@@ -406,11 +469,12 @@ def test_keys_and_ciphertexts_work_with_the_program_age(stage):
     shop.run("set shop token ours --recipients", f"{shop.key.public},{their_public}")
     ours = base64.b64decode(shop.stored("token").split(":")[2])
     for file in their_file, shop.key.file:
-        assert subprocess.check_output(["age", "-d", "-i", file], input=ours) == b"ours"
+        assert subprocess.check_output(["age", "-d", "-i", file], input=ours) == b"config/shop/\nours"
 
     recipients = shop.run("recipients get shop")
-    theirs = subprocess.check_output(["age", "-R", stage.write("recipients", recipients)], input=b'a: "b" #')
-    fingerprint = hashlib.sha256(recipients.encode()).hexdigest()[:16]
+    plaintext = b'config/shop/\na: "b" #'
+    theirs = subprocess.check_output(["age", "-R", stage.write("recipients", recipients)], input=plaintext)
+    fingerprint = hashlib.sha256(f"config/shop/\n{recipients}".encode()).hexdigest()[:16]
     shop.run("set shop db.yaml", f"password: folkmoot-age:{fingerprint}:{base64.b64encode(theirs).decode()}")
     assert shop.tree()["db"] == {"password": 'a: "b" #'}
     assert shop.run("get shop token --show-secrets --age-key-file", their_file) == "ours"
@@ -438,3 +502,20 @@ def test_a_purge_finds_all_that_an_encryption_would(stage, path, text):
     assert "purge" in shop.refuses("rollback shop --release=2")
     shop.run("schema set shop", stage.write("unmarked.json", {"type": "object"}))
     assert "purge" in shop.refuses("rollback shop --release=2")
+
+
+def test_cf_27_a_value_beside_a_secret_changes_without_the_key(stage):
+    shop = Shop(stage)
+    shop.run("set shop _.yaml", f"db:\n  password: {MARK}-1\n  port: 1 # kept\n  host: a\n")
+    before = shop.stored("_.yaml")
+
+    shop.run("set shop db.port 2")
+    shop.run("delete shop db.host")
+    assert shop.stored("_.yaml") == before.replace("port: 1", "port: 2").removesuffix("\n  host: a")
+    assert shop.run("get shop db.port") == "2"
+    assert "--show-secrets" in shop.refuses("get shop db.password")
+    assert "db/port" in shop.refuses("set shop db.port many")
+
+    shop.run("set shop db.password --file -", text=f"{MARK}-2\n")
+    assert not has_mark(shop.all_keys() + shop.output.encode())
+    assert shop.run("get shop db.password --show-secrets", shop.key.flag) == f"{MARK}-2"

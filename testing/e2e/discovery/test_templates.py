@@ -84,7 +84,7 @@ def test_a_value_is_printed_as_written_or_named_in_an_error(stage):
     for expression, name in {
         "config('c').db.host": ".db",
         "[config('c').port] | toyaml": ".port",
-        "config('c').port + 1": "undefined",
+        "config('c').port + 1": ".port",
         "config('c').port * 2": ".port",
         "config('c').nothing": "nothing",
         "config('typo').port": "typo",
@@ -104,20 +104,18 @@ def test_a_value_is_printed_as_written_or_named_in_an_error(stage):
         assert name in error_of(stage, "{{ " + expression + " }}")
 
 
-def test_the_spelling_of_a_value_does_not_change_its_meaning(stage):
-    document = "{r: 0.50, z: 0.00, v: 1.1, f: false, n: no, pw: hunter2, nil: null, l: [0.50, '0.50', False, 0x10, 01]}"
+def test_a_value_that_keeps_its_spelling_is_a_string_until_a_filter_converts_it(stage):
+    document = "{r: 0.50, z: 0.00, v: 1.1, f: false, n: no, l: [0.50, '0.50', False, 0x10, 01]}"
     stage.cli("config", "set", "c", "_.yaml", document)
     stage.cli("config", "set", "c", "plain", "0.50")
     start = "{% set c = config('c') %}"
     as_json = '[0.50,"0.50",false,16,"01"]'
     cases = {
-        "c.r > 0.9 or c.plain > 0.9 or env('N') > 10 or c.z or c.n | bool or c.v == '1.10'": "false",
-        "0 < c.r == 0.5 and c.r == '0.50' and c.l[2] == false and c.f == 'false'": "true",
-        "[c.r + c.r, c.plain * 2, c.l[3] | int]": "[1.0,1.0,16]",
-        "c.f ~ c.r ~ c.f | indent ~ '%s' | format(c.f)": "false0.50falsefalse",
-        "c.l[2] is false and c.l[0] is number and c.l[1] is not number": "true",
-        "c.l[2] is eq(false) and c.l[2] is sameas(false) and c.r is not ne(0.5) and c.v is ne('1.10')": "true",
-        "[c.r | abs, c.r | round(1), [c.r, c.plain] | sum]": "[0.5,0.5,1.0]",
+        "c.r is string and c.r == '0.50' and c.r != 0.5 and c.v == 1.1": "true",
+        "c.r | float > 0.9 or c.plain | float > 0.9 or env('N') | int > 10 or c.z | bool or c.n | bool": "false",
+        "[c.r | float * 2, c.l[3] | int, c.l[4] | int, '0o400' | int]": "[1.0,16,1,256]",
+        "['0400' | int(base=8), '0400' | int(0, 10), 'x' | int(default=3)]": "[256,400,3]",
+        "c.f | string ~ c.r ~ '%s' | format(c.f)": "false0.50false",
         "c.l | tojson": as_json.replace(",", ", "),
         "c.l | toyaml | fromyaml": as_json,
     }
@@ -125,18 +123,9 @@ def test_the_spelling_of_a_value_does_not_change_its_meaning(stage):
     found = render(stage, start + "{% include 'cases' %}", "--include-dir=parts", N="5")
     assert found.splitlines() == list(cases.values())
 
-    for case, advice in {"1 if c.n": "bool", "c.pw > 1": "float", "c.l | max": "float", "1 ~ c.nil": "null"}.items():
+    for case, advice in {"'0400' | int": "0o400", "'0400' | float": "0o400", "c.l | max": "float"}.items():
         assert advice in error_of(stage, start + "{{ " + case + " }}")
     assert run(stage, "config", "exec", "c", "--once", "--only=L", "--", "printenv", "L").stdout == as_json + "\n"
-
-
-def test_the_tests_of_equality_agree_with_the_operator(stage):
-    spellings = ["False", "false", "True", "0.50", "0.5", "1.1", "1.10", "8080"]
-    values = [*spellings, *map(repr, [*spellings, "None", "x"])]
-    stage.cli("config", "set", "c", "_.yaml", f"l: [{', '.join(values)}]")
-    case = "{% if [v is eq(X), v is not ne(X), v is in([X])] != [v == X] * 3 %}{{ v }} against X, {% endif %}"
-    cases = "".join(case.replace("X", value) for value in values)
-    assert render(stage, "{% for v in config('c').l %}" + cases + ".{% endfor %}") == "." * len(values)
 
 
 def test_a_feature_of_jinja_works_or_is_refused(stage):

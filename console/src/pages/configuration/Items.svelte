@@ -13,7 +13,7 @@
   import Empty from '../../parts/Empty.svelte'
   import Problem from '../../parts/Problem.svelte'
   import Status from '../../parts/Status.svelte'
-  import { audience } from './audience'
+  import { audience, releaseForm } from './audience'
 
   const {
     namespace,
@@ -68,24 +68,8 @@
       changes.push({ path: 'Schema', before: config.schema, after: draft.schema.trim() ? draft.schema : null })
     confirm({
       title: `Publish to ${namespace}`,
-      text: config.rollout
-        ? `The changes join the running rollout. Its readers also receive the staged changes of ${config.rollout.paths.join(', ')}.`
-        : undefined,
+      ...releaseForm(config, draft.typed),
       changes,
-      fields: {
-        message: {
-          label: 'Message',
-          value: draft.typed?.message,
-          isOptional: true,
-          placeholder: 'The reason for this release',
-        },
-        readers: {
-          label: 'Readers: empty for all, or a selection for a staged rollout',
-          isOptional: !config.rollout,
-          value: draft.typed?.readers || config.rollout?.target,
-          placeholder: '10%, zone=eu or id=web-1',
-        },
-      },
       button: 'Publish',
       async run({ message, readers }) {
         // The next attempt must not fall back to all readers.
@@ -164,7 +148,11 @@
         {/key}
         {#if isEncrypted}
           <footer class="small">
-            This item has encrypted secrets. Change it with <code>{sh`folkmoot config set ${namespace} ${path}`}</code>.
+            This item has encrypted secrets. Change its other values under <a
+              href={here({ tab: 'values', filter: path })}
+            >
+              All values
+            </a>, and a secret with <code>folkmoot config set</code>.
           </footer>
         {:else if isHidden}
           <footer class="small">This item has hidden secrets. Show them to {mayPublish ? 'edit' : 'read'} it.</footer>

@@ -1,6 +1,6 @@
 <!-- @component One configuration: its rollout, and the tabs for items, values, releases and readers. -->
 <script lang="ts">
-  import type { Configuration } from '../../lib/api'
+  import type { Configuration, Release } from '../../lib/api'
   import { app, call, confirm, drafts, here, mayWrite } from '../../lib/app.svelte'
   import { capital, count, sh, toKey } from '../../lib/format'
   import { Live, type Trigger } from '../../lib/live.svelte'
@@ -36,6 +36,22 @@
       done: 'Rollout ended',
     })
 
+  /** Returns the release that a retry would clear: that of the rollout, or the newest one for all readers. */
+  function failedRelease({ rollout, releases }: Configuration) {
+    const current = [rollout, releases.find(({ kind }) => kind !== 'rollout')]
+    return current.find((release) => release?.state === 'failed' || release?.rejected_by)
+  }
+
+  const retry = ({ state }: Configuration, { number }: Release) =>
+    confirm({
+      title: `Retry release ${number}`,
+      text: 'Its readers try it again. Do this once you have fixed a cause outside the configuration.',
+      button: 'Retry',
+      command: () => sh`folkmoot config retry ${namespace}`,
+      run: () => call('config/conclude', { namespace, seen: state, message: '', action: 'retry' }),
+      done: 'Readers will try it again',
+    })
+
   const retarget = ({ revision, rollout }: Configuration) =>
     confirm({
       title: 'Change the readers of the rollout',
@@ -53,6 +69,7 @@
   {#snippet children(config)}
     {const { rollout, readers } = $derived(config)}
     {const rejecting = $derived(readers.filter(({ state }) => state === 'rejected'))}
+    {const failed = $derived(failedRelease(config))}
     {#if rollout}
       <div class="notice accent row">
         <p class="grow">
@@ -67,7 +84,17 @@
         {/if}
       </div>
     {/if}
-    {#if rejecting[0]}
+    {#if failed}
+      <div class="notice bad row">
+        <span class="grow">
+          <Status
+            tone="bad"
+            text="Release {failed.number} failed on {failed.rejected_by}: {failed.reason.slice(0, 300)}"
+          />
+        </span>
+        {#if mayPublish}<button class="small" onclick={() => retry(config, failed)}>Retry</button>{/if}
+      </div>
+    {:else if rejecting[0]}
       <div class="notice bad">
         <Status
           tone="bad"
@@ -96,7 +123,7 @@
     {#if tab === 'releases'}
       <Releases {namespace} {config} {reveal} {mayPublish} />
     {:else if tab === 'values'}
-      <Values {namespace} {reveal} {trigger} />
+      <Values {namespace} {config} {reveal} {mayPublish} {trigger} />
     {:else if tab !== 'readers'}
       <Items {namespace} {config} {reveal} {mayPublish} />
     {:else if readers.length}

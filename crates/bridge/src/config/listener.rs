@@ -52,7 +52,7 @@ impl Applier {
         watch: &ConfigWatch<Document>,
         change: &ConfigChange<Document>,
     ) -> Result<(), Failure> {
-        let outcome = self.call(watch, change.new.clone()).await;
+        let outcome = self.call(change.new.clone()).await;
         if let Err(reason) = &outcome {
             tracing::warn!(revision = change.revision, "{reason}");
         }
@@ -62,8 +62,8 @@ impl Applier {
     }
 
     /// Runs the callback on a blocking thread, unless its last call has succeeded with the same values. Returns the
-    /// reason of a failure. It repeats no value, because it goes to the log and to publishers.
-    async fn call(&self, watch: &ConfigWatch<Document>, new: Arc<Document>) -> Result<(), String> {
+    /// reason of a failure.
+    async fn call(&self, new: Arc<Document>) -> Result<(), String> {
         let last_call = self.last_call.load_full();
         // The same values arrive again after a fork, and when the store takes over from the cache.
         if last_call.as_ref().is_some_and(|call| call.has_succeeded && call.document.json == new.json) {
@@ -74,23 +74,16 @@ impl Applier {
         let is_first = old.is_none();
         let callback = self.callback.clone();
         let document = new.clone();
-        let previous = old.clone();
-        let running = tokio::task::spawn_blocking(move || run(&*callback, previous.as_deref(), &document));
+        let running = tokio::task::spawn_blocking(move || run(&*callback, old.as_deref(), &document));
         let outcome = warn_while_pending(running).await.unwrap_or_else(|_| Err(NO_RESULT.to_owned()));
 
         // A failed call may have applied some of its values, so they are the old ones of the next call. But until a
         // call has succeeded, each is a first call, without old values.
         if outcome.is_ok() || !is_first {
-            self.record(new.clone(), outcome.is_ok());
+            self.record(new, outcome.is_ok());
         }
 
-        outcome.map_err(|reason| {
-            let documents = old.iter().chain([&new]);
-            let trees: Vec<serde_json::Value> =
-                documents.filter_map(|document| serde_json::from_str(&document.json).ok()).collect();
-            let reason = watch.redact(&reason, &Vec::from_iter(&trees));
-            format!("configuration could not be applied: {reason}")
-        })
+        outcome.map_err(|reason| format!("configuration could not be applied: {reason}"))
     }
 
     /// Applies each change until the watch fails or ends.

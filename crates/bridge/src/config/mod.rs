@@ -74,12 +74,18 @@ impl From<&Document> for ConfigDocument {
     }
 }
 
-type Verdict = Result<Option<Attachment>, recipe::Refusal>;
+struct Acceptance {
+    attachment: Option<Attachment>,
+    unused: Vec<String>,
+}
+
+type Verdict = Result<Acceptance, recipe::Refusal>;
 
 /// A configuration awaiting validation. Dropping the candidate without accepting it counts as a rejection.
 pub struct Candidate {
     document: ConfigDocument,
     old: Option<ConfigDocument>,
+    unused: Lock<Vec<String>>,
     verdict_sender: Lock<Option<SyncSender<Verdict>>>,
 }
 
@@ -93,7 +99,8 @@ impl Candidate {
     fn new(old: Option<&Document>, new: &Document) -> (Self, Receiver<Verdict>) {
         let (sender, verdicts) = sync_channel(1);
         let verdict_sender = Lock::new(Some(sender));
-        let candidate = Self { document: new.into(), old: old.map(Into::into), verdict_sender };
+        let candidate =
+            Self { document: new.into(), old: old.map(Into::into), unused: Lock::default(), verdict_sender };
         (candidate, verdicts)
     }
 
@@ -107,9 +114,15 @@ impl Candidate {
         self.old.clone()
     }
 
+    /// Names the dotted paths for which the model has no field. Publishers see them if the candidate is then accepted.
+    pub fn set_unused(&self, paths: Vec<String>) {
+        *self.unused.lock() = paths;
+    }
+
     /// Accepts the configuration. Only the first answer counts.
     pub fn accept(&self, attachment: Option<Attachment>) {
-        self.decide(Ok(attachment));
+        let unused = std::mem::take(&mut *self.unused.lock());
+        self.decide(Ok(Acceptance { attachment, unused }));
     }
 
     /// Rejects the configuration because it does not fit the caller's type. Readers receive `INVALID_CONFIG`, as for
@@ -139,19 +152,23 @@ pub trait ConfigCheck: Send + Sync + fmt::Debug {
     fn check(&self, candidate: Candidate);
 }
 
-/// Blocks until the check has accepted or refused a configuration, and stores the attachment.
-fn consult(check: &dyn ConfigCheck, old: Option<&Document>, new: &Document) -> Result<(), recipe::Refusal> {
+/// Blocks until the check has accepted or refused a configuration, and stores the attachment. Returns the unused paths.
+fn consult(
+    check: &dyn ConfigCheck,
+    old: Option<&Document>,
+    new: &Document,
+) -> Result<Vec<String>, recipe::Refusal> {
     let (candidate, answered) = Candidate::new(old, new);
     check.check(candidate);
 
     let refuse = |why: &str| Err(recipe::Refusal::rejected(why));
     match answered.recv_timeout(CHECK_MAX) {
-        Ok(Ok(attachment)) => {
+        Ok(Ok(Acceptance { attachment, unused })) => {
             if let Some(attachment) = attachment {
                 // The document is new, so it has no attachment yet.
                 let _ = new.attachment.set(attachment);
             }
-            Ok(())
+            Ok(unused)
         }
         Ok(Err(refusal)) => Err(refusal),
         Err(RecvTimeoutError::Timeout) => refuse("the check did not answer in time"),
@@ -257,18 +274,29 @@ impl Client {
     }
 }
 
+fn lookup(kind: Option<String>, profile: Option<String>) -> Result<recipe::Lookup> {
+    let kind = kind.map(|name| name.parse()).transpose()?;
+    Ok(recipe::Lookup { kind, profile })
+}
+
 impl Config {
     fn sdk(&self) -> Result<recipe::Config> {
         Ok(self.client.sdk()?.config(&self.namespace))
     }
 
-    /// Returns the value of an item, or `None` if it does not exist.
+    /// Returns an item or the value at a dotted path, or `None` if it does not exist. `kind` is `item` or `path`; see
+    /// [`recipe::Lookup`].
     ///
     /// # Cancel safety
     /// Dropping the future has no effect.
-    pub async fn get(&self, path: String) -> Result<Option<Bytes>, BridgeError> {
+    pub async fn get(
+        &self,
+        path: String,
+        kind: Option<String>,
+        profile: Option<String>,
+    ) -> Result<Option<Bytes>, BridgeError> {
         let config = self.sdk()?;
-        ffi_future(async { Ok(config.get(&path).await?) }).await
+        ffi_future(async { Ok(config.get_with(&path, &lookup(kind, profile)?).await?) }).await
     }
 
     /// Returns all items, and the revision at which they were read.
@@ -280,7 +308,7 @@ impl Config {
         ffi_future(async { Ok(config.items().await?) }).await
     }
 
-    /// Updates items atomically and returns the revision. An item whose value is `None` is removed. Fails with
+    /// Updates items or values at dotted paths atomically and returns the revision. `None` removes one. Fails with
     /// `CONFLICT` if an item was set after `based_on`.
     ///
     /// # Cancel safety
@@ -289,10 +317,12 @@ impl Config {
         &self,
         items: Vec<(String, Option<Bytes>)>,
         options: recipe::PublishOptions,
+        kind: Option<String>,
+        profile: Option<String>,
     ) -> Result<i64, BridgeError> {
         let config = self.sdk()?;
         ffi_future(async {
-            let mut publish = config.publish().options(options);
+            let mut publish = config.publish().options(options).lookup(lookup(kind, profile)?);
             for (path, value) in items {
                 publish = match value {
                     Some(value) => publish.set(path, value),

@@ -8,7 +8,7 @@ use std::hash::{DefaultHasher, Hash, Hasher as _};
 
 use bytes::Bytes;
 use folkmoot_client::recipes::config::{
-    Config, ItemChange, Publish, ReaderState, Release, ReleaseKind, Secrets,
+    Config, ItemChange, Lookup, NameKind, Publish, ReaderState, Release, ReleaseKind, Secrets,
 };
 use folkmoot_client::{Client, ErrorKind};
 use serde::Deserialize;
@@ -112,19 +112,8 @@ pub async fn get(caller: &Caller, Namespace { namespace, reveal }: Namespace) ->
     let releases = config.history().await?;
     let state = state(&items, &releases);
 
-    let items = items.into_iter().map(|(path, value)| (path, Item { value, is_staged: false }));
-    let mut items = BTreeMap::from_iter(items);
     let rollout = rollout_in_progress(&releases);
-    // A further change joins the rollout, so its edit must begin with the staged text.
-    if let Some(rollout) = rollout {
-        let show_secrets = true;
-        for ItemChange { path, after, .. } in config.diff(None, Some(rollout.number), show_secrets).await? {
-            match after {
-                Some(text) => items.insert(path, Item { value: text.into(), is_staged: true }),
-                None => items.remove(&path),
-            };
-        }
-    }
+    let items = with_staged(&config, items, rollout).await?;
 
     let secrets = if reveal { Secrets::default() } else { config.secrets().await? };
     let items = Value::from_iter(items.iter().map(|(path, Item { value, is_staged })| {
@@ -146,6 +135,27 @@ pub async fn get(caller: &Caller, Namespace { namespace, reveal }: Namespace) ->
         "items": items, "revision": revision, "schema": schema, "releases": releases, "rollout": rollout,
         "readers": readers, "state": state, "has_recipients": has_recipients,
     }))
+}
+
+/// Returns the items as the readers of the rollout have them. A further change joins the rollout, so its edit must
+/// begin with the staged text.
+async fn with_staged(
+    config: &Config,
+    items: Vec<(String, Bytes)>,
+    rollout: Option<&Release>,
+) -> Result<BTreeMap<String, Item>> {
+    let items = items.into_iter().map(|(path, value)| (path, Item { value, is_staged: false }));
+    let mut items = BTreeMap::from_iter(items);
+    if let Some(rollout) = rollout {
+        let show_secrets = true;
+        for ItemChange { path, after, .. } in config.diff(None, Some(rollout.number), show_secrets).await? {
+            match after {
+                Some(text) => items.insert(path, Item { value: text.into(), is_staged: true }),
+                None => items.remove(&path),
+            };
+        }
+    }
+    Ok(items)
 }
 
 /// Returns the text to show in place of an item; `None` if it has no secret.
@@ -248,6 +258,7 @@ pub struct Draft {
     namespace: String,
     /// New texts by path; `None` removes an item.
     items: BTreeMap<String, Option<String>>,
+    value: Option<ValueEdit>,
     /// A new schema; an empty text removes it.
     schema: Option<String>,
     /// Revision at which the edit began.
@@ -255,6 +266,40 @@ pub struct Draft {
     message: String,
     labels: BTreeMap<String, String>,
     percent: Option<u8>,
+}
+
+/// A change of one existing value.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct ValueEdit {
+    /// The item in which the user has seen the value.
+    item: String,
+    path: String,
+    profile: Option<String>,
+    /// `None` removes the value.
+    text: Option<String>,
+}
+
+impl ValueEdit {
+    /// Fails unless the path leads into that item, because the publication would then change something else.
+    async fn add_to(self, publish: Publish, config: &Config, rollout: Option<&Release>) -> Result<Publish> {
+        let Self { item, path, profile, text } = self;
+        let lookup = Lookup { kind: Some(NameKind::Path), profile };
+
+        let (items, _) = config.items().await?;
+        let items = with_staged(config, items, rollout).await?;
+        let items = Vec::from_iter(items.into_iter().map(|(name, item)| (name, item.value)));
+        if lookup.find(&items, &path)?.is_none_or(|found| found.item != item) {
+            let text = format!("path does not lead to this value, edit its item path={path:?} item={item:?}");
+            return Err(Error::new(ErrorKind::NotFound, text));
+        }
+
+        let publish = publish.lookup(lookup);
+        Ok(match text {
+            Some(text) => publish.set(path, text),
+            None => publish.remove(path),
+        })
+    }
 }
 
 /// Turns a draft into a publication that is ready to run. Fails if a release was made since the edit began, other than
@@ -266,18 +311,22 @@ async fn publication(caller: &Caller, draft: Draft) -> Result<Publish> {
     let mut publish = config.publish().based_on(draft.based_on).message(draft.message);
     for (path, text) in draft.items {
         publish = match text {
-            Some(text) => publish.set(path, text),
-            None => publish.remove(path),
+            Some(text) => publish.set_item(path, text),
+            None => publish.remove_item(path),
         };
     }
 
     // `based_on` covers neither the schema nor the end of a rollout.
     let supersedes =
         |release: &Release| release.kind != ReleaseKind::Outside && release.revision > draft.based_on;
-    if config.history().await?.iter().any(supersedes) {
+    let releases = config.history().await?;
+    if releases.iter().any(supersedes) {
         return Err(superseded());
     }
 
+    if let Some(edit) = draft.value {
+        publish = edit.add_to(publish, &config, rollout_in_progress(&releases)).await?;
+    }
     if let Some(schema) = &draft.schema {
         let schema = if schema.trim().is_empty() { None } else { Some(schema.as_str()) };
         publish = publish.schema(schema);
@@ -324,13 +373,15 @@ enum Action {
     Promote,
     Abort,
     Rollback(i64),
+    Retry,
 }
 
-/// Promotes or aborts the rollout, or rolls back, unless the configuration has changed since the user saw it.
+/// Promotes or aborts the rollout, rolls back or retries, unless the configuration has changed since the user saw it.
+/// A retry makes no release.
 pub async fn conclude(
     caller: &Caller,
     Conclude { namespace, seen, message, action, .. }: Conclude,
-) -> Result<Release> {
+) -> Result<Option<Release>> {
     let config = caller.store()?.config(namespace).ciphertext_only();
     check_seen(&config, &seen).await?;
 
@@ -338,8 +389,12 @@ pub async fn conclude(
         Action::Promote => config.promote(&message).await?,
         Action::Abort => config.abort(&message).await?,
         Action::Rollback(to) => config.rollback(Some(to), &message).await?,
+        Action::Retry => {
+            config.retry().await?;
+            return Ok(None);
+        }
     };
-    Ok(release)
+    Ok(Some(release))
 }
 
 /// Fails with a conflict unless `seen` is the current [`state`] of the configuration.

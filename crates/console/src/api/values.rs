@@ -2,7 +2,7 @@
 
 use std::collections::HashSet;
 
-use folkmoot_client::recipes::config::Secrets;
+use folkmoot_client::recipes::config::{Lookup, Secrets};
 use serde::Serialize;
 use serde_json::Value;
 
@@ -11,7 +11,7 @@ use super::short;
 
 const VALUES_MAX: usize = 10_000;
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Default, Serialize)]
 struct Row {
     /// The place in the tree, such as `limits.retries[0]`.
     name: String,
@@ -19,7 +19,11 @@ struct Row {
     item: String,
     /// Number of the document within the item, from 1.
     document: usize,
+    /// Selects that document; `None` if the item has only one.
+    profile: Option<String>,
     is_staged: bool,
+    /// Whether the row shows a single value exactly, so that a text field can edit it.
+    is_editable: bool,
 }
 
 /// The table of all values of a namespace.
@@ -42,16 +46,32 @@ impl Table {
         let Some(documents) = documents else {
             let text = if is_masked { MASK } else { "(cannot be parsed)" };
             let item = short(path.as_bytes());
-            return self.push(Row { name: item.clone(), text: text.into(), item, document: 1, is_staged });
+            return self.push(Row {
+                name: item.clone(),
+                text: text.into(),
+                item,
+                document: 1,
+                is_staged,
+                ..Row::default()
+            });
         };
 
-        for (tree, document) in documents.iter().zip(1..) {
-            self.add_document(path, document, tree, is_staged);
+        let profiles = if documents.len() > 1 { Lookup::profiles(path, value) } else { Vec::new() };
+        for (index, tree) in documents.iter().enumerate() {
+            let profile = profiles.get(index).map(|text| short(text.as_bytes()));
+            self.add_document(path, index + 1, profile, tree, is_staged);
         }
     }
 
     /// Adds a row for each leaf of `tree`, until the table is full. An empty map or list is a leaf.
-    fn add_document(&mut self, path: &str, document: usize, tree: &Value, is_staged: bool) {
+    fn add_document(
+        &mut self,
+        path: &str,
+        document: usize,
+        profile: Option<String>,
+        tree: &Value,
+        is_staged: bool,
+    ) {
         let mut pending = vec![(String::new(), tree)];
         while !self.is_partial
             && let Some((name, value)) = pending.pop()
@@ -71,8 +91,10 @@ impl Table {
                 Value::String(text) => short(text.as_bytes()),
                 other => other.to_string(),
             };
+            let is_editable = is_editable(value, &text);
             let name = short(name.as_bytes());
-            self.push(Row { name, text, item: short(path.as_bytes()), document, is_staged });
+            let item = short(path.as_bytes());
+            self.push(Row { name, text, item, document, profile: profile.clone(), is_staged, is_editable });
         }
     }
 
@@ -85,6 +107,17 @@ impl Table {
         if is_new || !row.is_staged {
             self.values.push(row);
         }
+    }
+}
+
+fn is_editable(value: &Value, shown: &str) -> bool {
+    match value {
+        Value::String(text) => {
+            let is_secret = text == MASK || Secrets::is_encrypted("value", text.as_bytes());
+            text == shown && !is_secret && !text.contains(char::is_control)
+        }
+        Value::Array(_) | Value::Object(_) => false,
+        Value::Null | Value::Bool(_) | Value::Number(_) => true,
     }
 }
 

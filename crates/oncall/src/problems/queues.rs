@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use folkmoot_client::recipes::config::redact;
 use folkmoot_client::recipes::state::{KeyAt, QueueState};
 use folkmoot_client::{Client, ErrorKind, MessageStatus, RecipeKind, Result};
 use serde_json::Value;
@@ -13,8 +12,12 @@ use crate::subject::{Subject, SubjectKind};
 
 /// Most characters that a cause shows of a consumer's error.
 const ERROR_CHARS_MAX: usize = 200;
+/// The words of an error beyond this length are neither searched nor shown.
+const ERROR_SEARCHED_BYTES_MAX: usize = 600;
 /// The error of a longer message is not shown, because the search for its quotes would take too long.
 const SEARCHED_BYTES_MAX: usize = 16 << 10;
+/// Length from which a part of a word counts as a quote. Libraries shorten the values that they quote.
+const FRAGMENT_CHARS: usize = 6;
 
 /// The source of the problems of queues.
 #[derive(Default)]
@@ -106,17 +109,41 @@ async fn read_deliveries(
     }
 }
 
-/// Returns the last error of a consumer, which may quote the message, without the parts that it quotes.
+/// Returns the last error of a consumer, which may quote the message, without the words that it quotes.
 fn error_without_content(message: &MessageStatus) -> Option<String> {
     let error = message.error.as_ref()?;
     if message.value.len() > SEARCHED_BYTES_MAX {
         return None;
     }
 
-    let text = Value::from(String::from_utf8_lossy(&message.value));
-    // A consumer of JSON quotes single fields.
-    let fields = serde_json::from_slice(&message.value).unwrap_or(Value::Null);
-    Some(redact(error, [&text, &fields]).chars().take(ERROR_CHARS_MAX).collect())
+    // A consumer of JSON quotes a field with its escapes resolved.
+    let fields =
+        serde_json::from_slice::<Value>(&message.value).map(|json| json.to_string()).unwrap_or_default();
+    let fields = [r"\n", r"\r", r"\t"].iter().fold(fields, |text, escape| text.replace(escape, " "));
+    let content = format!("{} {fields}", String::from_utf8_lossy(&message.value)).to_lowercase();
+
+    let mut shown = String::new();
+    let mut read_bytes = 0;
+    for word in error.split_whitespace() {
+        read_bytes += word.len();
+        if read_bytes > ERROR_SEARCHED_BYTES_MAX {
+            break;
+        }
+        shown += if may_quote(&word.to_lowercase(), &content) { "***" } else { word };
+        shown.push(' ');
+    }
+    Some(shown.trim_end().chars().take(ERROR_CHARS_MAX).collect())
+}
+
+/// Returns whether a word shares a token or a fragment with `content`, or has an escape that obscures its origin.
+fn may_quote(word: &str, content: &str) -> bool {
+    let is_separator = |letter: char| !letter.is_alphanumeric();
+    let mut tokens = word.split(is_separator).filter(|token| !token.is_empty());
+    let letters: Vec<_> = word.chars().collect();
+
+    word.contains(['\\', '%'])
+        || tokens.any(|token| content.split(is_separator).any(|other| other == token))
+        || letters.windows(FRAGMENT_CHARS).any(|fragment| content.contains(&String::from_iter(fragment)))
 }
 
 impl Deliveries {

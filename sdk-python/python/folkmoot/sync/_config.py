@@ -12,7 +12,7 @@ from typing import Any, Generic, TypeVar, Union, cast
 from .. import _convert as conv
 from .. import _encode as enc
 from .. import _native as native
-from .._requests import publication
+from .._requests import lookup, publication
 from .._typed import LISTENING, READERS, applier, checker, schema_text
 from .._types import (
     ConfigChange,
@@ -21,6 +21,7 @@ from .._types import (
     ConfigRejected,
     ConfigSource,
     ItemChange,
+    NameKind,
     ReaderStatus,
     Release,
 )
@@ -127,21 +128,23 @@ class Config:
         """The name of the namespace."""
         return self._namespace
 
-    def get(self, path: str) -> bytes | None:
-        """Return the stored bytes of one item; ``None`` if it does not exist."""
-        return run(Call(self._native.get(enc.text(path, "path")), same))
+    def get(self, path: str, *, kind: NameKind | None = None, profile: str | None = None) -> bytes | None:
+        """Return an item as stored, or the value at a dotted path; ``None`` if it does not exist."""
+        return run(Call(self._native.get(enc.text(path, "path"), *lookup(kind, profile)), same))
 
     def items(self) -> ConfigItems:
         """Return all items."""
         return run(Call(self._native.items(), conv.config_items))
 
-    def set(self, path: str, value: object) -> int:
-        """Set one item, and return the revision. See ``publish`` for the values."""
-        return self.publish({path: value})
+    def set(
+        self, path: str, value: object, *, kind: NameKind | None = None, profile: str | None = None
+    ) -> int:
+        """Set an item or the value at a dotted path, and return the revision. See ``publish``."""
+        return self.publish({path: value}, kind=kind, profile=profile)
 
-    def remove(self, path: str) -> int:
-        """Delete one item, and return the revision."""
-        return self.publish({path: None})
+    def remove(self, path: str, *, kind: NameKind | None = None, profile: str | None = None) -> int:
+        """Delete an item or the value at a dotted path, and return the revision."""
+        return self.publish({path: None}, kind=kind, profile=profile)
 
     def publish(
         self,
@@ -153,8 +156,13 @@ class Config:
         labels: Mapping[str, str] | None = None,
         percent: int | None = None,
         keep: int | None = None,
+        kind: NameKind | None = None,
+        profile: str | None = None,
     ) -> int:
         """Change several items in one transaction, and return the revision. ``None`` deletes an item.
+
+        A dotted path such as ``db.pool_size`` changes that value in the file that holds it. ``kind`` chooses
+        if a name is both an item and a path, and ``profile`` if several documents have the value.
 
         A text that does not parse is rejected. Numbers and booleans are written as JSON. So are dictionaries,
         lists, dataclasses and pydantic models, whose path must end with ``.json``.
@@ -173,7 +181,8 @@ class Config:
             enc.optional_count(percent, "percent"),
             enc.optional_count(keep, "keep"),
         )
-        return run(Call(self._native.publish(publication(changes), options), same))
+        pending = self._native.publish(publication(changes), options, *lookup(kind, profile))
+        return run(Call(pending, same))
 
     def history(self) -> tuple[Release, ...]:
         """Return the kept releases, newest first."""

@@ -151,7 +151,7 @@ fn decrypts_to(case: &Value, secret: &Scalar) -> bool {
     let file = tempfile::NamedTempFile::new().unwrap();
     fs::write(&file, case["key"].as_str().unwrap()).unwrap();
     let keyring = Keyring::load(Some(&file.path().to_owned()));
-    keyring.decrypt(case["ciphertext"].as_str().unwrap()).as_ref() == Ok(secret)
+    keyring.decrypt("shop", case["ciphertext"].as_str().unwrap()).as_ref() == Ok(secret)
 }
 
 /// Encryption is random, so a committed case stays for as long as it can be decrypted.
@@ -166,7 +166,7 @@ fn the_vectors_of_secrets_are_current() {
             return case.clone();
         }
         let (key, recipient) = cipher::generate_key(secret.text == POST_QUANTUM);
-        let ciphertext = Recipients::parse([recipient]).unwrap().encrypt(&secret).unwrap();
+        let ciphertext = Recipients::parse([recipient]).unwrap().encrypt("shop", &secret).unwrap();
         json!({"key": key, "ciphertext": ciphertext, "text": secret.text, "is_literal": secret.is_literal})
     });
     check("secrets.json", cases);

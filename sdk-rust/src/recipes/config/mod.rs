@@ -34,6 +34,9 @@ mod subscribing;
 pub use formats::item::{Reading, parse_as_written};
 #[doc(hidden)]
 pub use formats::marks::Marked;
+pub use formats::paths::{Found, Lookup, NameKind};
+#[doc(hidden)]
+pub use formats::scalars::{OCTAL_ADVICE, is_ambiguous_octal};
 pub use namespace::Config;
 pub use publishing::publish::Publish;
 #[doc(hidden)]
@@ -51,8 +54,6 @@ pub use secrets::cipher::generate_key;
 pub use secrets::encryption::check_round_trip;
 pub use secrets::masking::ItemChange;
 pub use secrets::masking::Secrets;
-#[doc(hidden)]
-pub use secrets::redact::redact;
 pub use subscribing::batches::RollingRestart;
 #[doc(hidden)]
 pub use subscribing::builder::ConfigOptions;

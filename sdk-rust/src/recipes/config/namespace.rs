@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+use super::formats::paths::Lookup;
 use super::formats::tree::Items;
 use super::secrets::keys::KeyOptions;
 use crate::client::Client;
@@ -122,13 +123,27 @@ impl Config {
         Ok(key_of(&self.namespace, name))
     }
 
-    /// Returns the value of an item as stored, or `None` if it does not exist.
+    /// Returns an item as stored, or the text of the value at a dotted path such as `db.pool_size`; `None` if it does not
+    /// exist. An encrypted secret is returned as its ciphertext.
+    ///
+    /// # Errors
+    /// As for [`Lookup::find`].
     ///
     /// # Cancel safety
     /// Dropping the future has no effect.
     pub async fn get(&self, path: &str) -> Result<Option<Bytes>> {
-        let response = self.client.get(self.key(path)?).await?;
-        Ok(response.first().map(|kv| kv.value.clone()))
+        self.get_with(path, &Lookup::default()).await
+    }
+
+    /// Like [`Config::get`], for a name that has several meanings.
+    pub async fn get_with(&self, path: &str, lookup: &Lookup) -> Result<Option<Bytes>> {
+        if lookup.is_always_item(path) {
+            let response = self.client.get(self.key(path)?).await?;
+            return Ok(response.first().map(|kv| kv.value.clone()));
+        }
+
+        let (items, _) = self.items().await?;
+        Ok(lookup.find(&items, path)?.map(|found| found.value))
     }
 
     /// Returns all items as stored, with their paths, and the revision at which they were read.

@@ -15,6 +15,7 @@ use super::limits;
 use super::reason::{HealthReport, HealthSetter};
 use crate::error::{Error, Result};
 use crate::kv::KeyValue;
+use crate::recipes::keys::check_new_name;
 
 /// Health of an instance.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -222,7 +223,14 @@ impl Instance {
         self.reason != other.reason && *other == Self { reason: other.reason.clone(), ..self.clone() }
     }
 
-    /// Fails if the instance cannot be registered: for an invalid name, address or port, or for its size.
+    /// Fails if the instance cannot be registered.
+    pub(super) fn check_new(&self) -> Result<()> {
+        check_new_name("namespace", &self.namespace)?;
+        check_new_name("service", &self.service)?;
+        self.check()
+    }
+
+    /// Fails for an invalid name, address or port, or for the instance's size.
     pub(crate) fn check(&self) -> Result<()> {
         for (what, text) in [("service", &self.service), ("id", &self.id)] {
             if text.is_empty() || text.contains('/') || text.contains(char::is_control) {
@@ -251,7 +259,7 @@ impl Instance {
     /// optional.
     #[doc(hidden)]
     pub fn check_for_group(&self) -> Result<()> {
-        Self { port: self.port.max(1), ..self.clone() }.check()
+        Self { port: self.port.max(1), ..self.clone() }.check_new()
     }
 
     /// Returns the value of the instance's key, in the format of etcd's naming package.

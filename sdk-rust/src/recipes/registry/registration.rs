@@ -158,7 +158,7 @@ impl RegisterBuilder {
         instance.ttl = ttl.as_secs();
         let initial = DesiredHealth::initial(instance.report());
         instance.set_report(initial.report.clone(), initial.since_ms);
-        instance.check()?;
+        instance.check_new()?;
         // Fails if the namespace is invalid or read-only.
         registry.writable_prefix(&instance.service)?;
 

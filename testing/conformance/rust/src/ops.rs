@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use folkmoot_client::recipes::config::ConfigWatch;
+use folkmoot_client::recipes::config::{ConfigWatch, Lookup};
 use folkmoot_client::recipes::registry as reg;
 use folkmoot_client::{
     AcquireOptions, Client, Compare, ConsumedMessage, Delete, Error, FencingToken, Get, Guard, Is,
@@ -280,15 +280,19 @@ pub async fn run(actor: &Actor, op: &str, args: &Value, save: &Value) -> OpResul
             pick.done(&if a.text("failing") == id { Err(()) } else { Ok(()) });
             json!({ "id": id })
         }
-        "config.get" => {
-            config.get(a.text("path")).await?.map_or(Value::Null, |item| show::text(&item).into())
-        }
+        "config.get" => config
+            .get_with(a.text("path"), &lookup(a)?)
+            .await?
+            .map_or(Value::Null, |item| show::text(&item).into()),
         "config.publish" => {
             let items = a.0["items"].as_object().into_iter().flatten();
-            let publish = items.fold(config.publish(), |publish, (path, value)| match value.as_str() {
-                Some(value) => publish.set(path, value),
-                None => publish.remove(path),
-            });
+            let publish =
+                items.fold(config.publish().lookup(lookup(a)?), |publish, (path, value)| {
+                    match value.as_str() {
+                        Some(value) => publish.set(path, value),
+                        None => publish.remove(path),
+                    }
+                });
             let publish = labels(a)
                 .fold(publish.message(a.text("message")), |all, (name, value)| all.label(name, value));
             let based_on = a.number("based_on").map(|revision| publish.clone().based_on(revision));
@@ -440,6 +444,11 @@ async fn increment_all(a: Args<'_>, stm: Stm) -> OpResult<i64> {
 async fn read_number(stm: &Stm, key: &str) -> OpResult<i64> {
     let number = stm.get(key).await?.map_or(Ok(0), |value| show::text(&value).parse());
     number.or_else(|_| fault(format!("value is not a number key={key}")))
+}
+
+fn lookup(a: Args<'_>) -> folkmoot_client::Result<Lookup> {
+    let kind = a.0["kind"].as_str().map(str::parse).transpose()?;
+    Ok(Lookup { kind, profile: a.0["profile"].as_str().map(Into::into) })
 }
 
 fn labels(a: Args<'_>) -> impl Iterator<Item = (&String, &str)> {

@@ -1,7 +1,7 @@
 schema: 1
 id: config/errors-repeat-no-secret
-about: Errors repeat neither a value that is rejected nor a password in the wrong place.
-clauses: [C-11]
+about: The client's errors repeat no value or password, and with secrets the store gets only a rejection's step and path.
+clauses: [C-11, CF-24]
 leaves_leases: true
 actors:
   a: {late: true}
@@ -9,6 +9,11 @@ steps:
   - {actor: a, op: hello, args: {endpoints: ["root:canary"]}, expect: {error: {code: INVALID_ARGUMENT, text: {$not: {$has: canary}}}}}
   - {actor: a, op: hello, args: {endpoints: $a.endpoints}}
   - {actor: a, op: config.publish, args: {namespace: c, items: {a.toml: "a = canary"}}, expect: {error: {text: {$not: {$has: canary}}}}}
+  - {actor: a, op: config.set_schema, args: {namespace: base, value: '{"properties":{"pin":{"writeOnly":true}}}'}}
   - {actor: a, op: config.publish, args: {namespace: c, items: {limits/min: canary}}}
-  - {actor: a, op: config.open, args: {namespace: c}, expect: {error: {code: INVALID_CONFIG, text: {$not: {$has: canary}}}}}
-  - {actor: a, op: config.open, args: {namespace: c}, expect: {error: {text: {$has: namespace}}}}
+  - {actor: a, op: config.open, args: {namespace: c}, expect: {error: {code: INVALID_CONFIG, text: {$has: namespace}}}}
+  - {actor: a, op: config.publish, args: {namespace: c, items: {limits/min: "0"}}}
+  - {actor: a, op: config.open, args: {namespace: c, extends: [base]}, save: reader}
+  - {ctl: wait_until, args: {prefix: config/c/readers/, count: 1}}
+  - {actor: a, op: config.publish, args: {namespace: c, items: {limits/min: canary}}, save: bad}
+  - {actor: a, op: config.wait, args: {namespace: c, revision: $bad.revision, min_readers: 1}, expect: {error: {code: REJECTED, text: {$has: "does not fit its type; the details may contain a secret"}}}}

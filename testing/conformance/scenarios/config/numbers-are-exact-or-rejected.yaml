@@ -2,7 +2,8 @@ schema: 1
 id: config/numbers-are-exact-or-rejected
 about: >-
   A YAML value keeps its leading zeros. Integers of more than 64 bits are rejected, and a byte order mark is skipped.
-clauses: [CF-3]
+  A number field rejects 0400, and reads 0o400 as octal.
+clauses: [CF-3, CF-11]
 leaves_leases: true
 actors:
   a: {}
@@ -14,3 +15,7 @@ steps:
   - {actor: a, op: config.publish, args: {namespace: app, items: {id.yaml: "123456789012345678901234567890"}}, expect: {error: INVALID_CONFIG}}
   - {actor: a, op: config.publish, args: {namespace: app, items: {tags.json: "\uFEFF[\"x\"]"}}}
   - {actor: a, collect: c, until: {new: {tags: [x]}}}
+  - {actor: a, op: config.publish, args: {namespace: app, items: {_.yaml: "limits: {max: 0400}"}}}
+  - {actor: a, collect: c, until: {event: rejected, code: INVALID_CONFIG}}
+  - {actor: a, op: config.publish, args: {namespace: app, items: {_.yaml: "limits: {max: 0o400}"}}}
+  - {actor: a, collect: c, until: {new: {limits: {max: 256}}}}

@@ -86,7 +86,7 @@ impl DiffArgs {
         let mut is_same = stored == Some(&local);
         // The file may have a mask or the secret itself in place of a ciphertext.
         if !is_same && stored.is_some_and(|stored| Secrets::is_encrypted(path, stored)) {
-            let publish = store.config(&self.namespace).publish().set(path, &local);
+            let publish = store.config(&self.namespace).publish().set_item(path, &local);
             is_same = publish.preview(false).await.is_ok_and(|changes| changes.is_empty());
         }
 

@@ -220,6 +220,8 @@ fn describe(purge: &Purge) -> Vec<String> {
             .to_owned(),
         "  in all backups and snapshots from before that compaction, until you delete them".to_owned(),
         "  in the cache of each reader that has not accepted a later release".to_owned(),
+        "  in a failed release's reason, if an application quoted one before the schema marked any"
+            .to_owned(),
         "If a secret was ever stored in the clear, change it where it is valid.".to_owned(),
     ];
     if !unencrypted.is_empty() {

@@ -19,7 +19,9 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use clap::{Args, Subcommand};
 use folkmoot_client::Client;
-use folkmoot_client::recipes::config::{ConfigBuilder, ConfigEvent, Reading, RollingRestart, Secrets};
+use folkmoot_client::recipes::config::{
+    ConfigBuilder, ConfigEvent, Lookup, NameKind, Reading, RollingRestart, Secrets,
+};
 use serde_json::Value;
 
 use self::encryption::KeyFileArgs;
@@ -96,6 +98,29 @@ impl ProfileArgs {
 }
 
 #[derive(Args, Clone, Copy)]
+struct KindArgs {
+    /// Take the name as a whole item or as the dotted path of a value, if it could be both
+    #[arg(long, value_name = "item|path")]
+    kind: Option<NameKind>,
+}
+
+/// Chooses among the meanings of a name.
+#[derive(Args)]
+struct LookupArgs {
+    #[command(flatten)]
+    kind: KindArgs,
+    /// Change the value in the document with this on-profile; '' for the document without one
+    #[arg(long, value_name = "NAME")]
+    profile: Option<String>,
+}
+
+impl From<LookupArgs> for Lookup {
+    fn from(args: LookupArgs) -> Self {
+        Self { kind: args.kind.kind, profile: args.profile }
+    }
+}
+
+#[derive(Args, Clone, Copy)]
 struct SecretArgs {
     /// Print the values that the schema marks as secret
     #[arg(long)]
@@ -129,7 +154,7 @@ impl ReaderArgs {
     /// Returns a reader that reports each change after the command has confirmed it.
     pub fn builder(&self, store: &Client, namespace: &str) -> ConfigBuilder<Value> {
         let builder = self.key.apply(store.config(namespace)).typed().confirm_manually().on_notice(note);
-        let mut builder = self.profiles.select(builder).reading(Reading::Marked);
+        let mut builder = self.profiles.select(builder).public_reasons().reading(Reading::Marked);
         if let Some(id) = &self.id {
             builder = builder.id(id);
         }
@@ -176,7 +201,7 @@ async fn note_missing(store: &Client, things: &str) {
 }
 
 fn no_item(path: &str) -> Failure {
-    Failure::new(format!("no such item; path={path:?}"))
+    Failure::new(format!("no such item or value; path={path:?}"))
 }
 
 /// Reads a file, or standard input if the path is `-`.

@@ -5,12 +5,12 @@ use std::{fs, io};
 
 use clap::{ArgGroup, Args, Subcommand};
 use folkmoot_client::Client;
-use folkmoot_client::recipes::config::{Config, ItemChange, Publish, Release, ReleaseKind, Secrets};
+use folkmoot_client::recipes::config::{Config, ItemChange, Lookup, Publish, Release, ReleaseKind, Secrets};
 use serde_json::{Value, json};
 
 use super::encryption::{KeyFileArgs, PinArgs};
 use super::wait::WaitArgs;
-use super::{attribute, content, diff, no_item, status};
+use super::{LookupArgs, attribute, content, diff, no_item, status};
 use crate::commands::kv::value_from_stdin;
 use crate::context::Context;
 use crate::failure::{Failure, Result};
@@ -22,17 +22,21 @@ const FOLDER_BYTES_MAX: u64 = 64 << 20;
 
 #[derive(Subcommand)]
 pub(super) enum PublishCommand {
-    /// Set an item
+    /// Set one value or a whole item
+    ///
+    /// A dotted path such as db.pool_size edits the value in the file that holds it, and keeps the rest
+    /// of that file. A name that ends in a format's suffix, has a slash or exists is an item.
     ///
     /// Rejects a value that does not parse or violates the schema, and an item that contradicts another
     /// one, such as limits/rps if limits.json contains rps.
     ///
     /// Also rejects the change if the namespace was modified since --rev, or
-    /// since this command began to read the value: an edit in a pipeline does not overwrite another
+    /// since this command began to read --file: an edit in a pipeline does not overwrite another
     /// user's change.
     #[command(after_help = "\
 Examples:
   folkmoot config set gateway debug true -m 'find the slow route'
+  folkmoot config set gateway db.pool_size 20      wherever it is stored
   folkmoot config set gateway rps 20 --wait --rollback-on-reject
   folkmoot config set gateway rps 20 --percent 10  for some readers first
   folkmoot config set gateway limits.yaml --file limits.yaml
@@ -43,7 +47,7 @@ Examples:
     Set {
         /// Namespace
         namespace: String,
-        /// Item
+        /// Dotted path or item
         path: String,
         /// Value; required without --file
         #[arg(allow_negative_numbers = true)]
@@ -52,9 +56,11 @@ Examples:
         #[arg(long, value_name = "FILE", conflicts_with = "value")]
         file: Option<PathBuf>,
         #[command(flatten)]
+        lookup: LookupArgs,
+        #[command(flatten)]
         change: ChangeArgs,
     },
-    /// Delete items in one transaction
+    /// Delete values or items in one transaction
     #[command(after_help = "\
 Examples:
   folkmoot config delete gateway debug
@@ -62,11 +68,34 @@ Examples:
     Delete {
         /// Namespace
         namespace: String,
-        /// Items
+        /// Dotted paths or items
         #[arg(required = true)]
         paths: Vec<String>,
         #[command(flatten)]
+        lookup: LookupArgs,
+        #[command(flatten)]
         change: ChangeArgs,
+    },
+    /// Copy an encrypted secret to another namespace
+    ///
+    /// A ciphertext is valid only in its own namespace, so this decrypts it with your key and encrypts it
+    /// for the destination's recipients. The destination's schema cannot check it.
+    #[command(after_help = "\
+Examples:
+  folkmoot config copy-secret shop billing db.password --age-key-file shop.key")]
+    CopySecret {
+        /// Namespace that has the secret
+        source: String,
+        /// Namespace that receives it
+        destination: String,
+        /// Dotted path or item
+        path: String,
+        /// Dotted path or item in the destination [default: the same]
+        new_path: Option<String>,
+        #[command(flatten)]
+        lookup: LookupArgs,
+        #[command(flatten)]
+        release: ReleaseArgs,
     },
     /// Make a namespace equal to a folder, in one release
     ///
@@ -247,11 +276,12 @@ impl PublishCommand {
         log_warnings();
         let store = context.store().await?;
         match self {
-            Self::Set { namespace, path, value, file, change } => {
+            Self::Set { namespace, path, value, file, lookup, change } => {
                 let config = change.release.config(&store, &namespace);
                 // Read the revision before the value: the user may edit the value for a long time, and a change by
                 // another client in the meantime must be detected.
-                let (_, revision) = config.items().await?;
+                let (items, revision) = config.items().await?;
+                let revision = file.is_some().then_some(revision);
                 let value = match (value, file) {
                     (Some(value), _) => value.into_bytes(),
                     (None, Some(file)) if file == Path::new("-") => value_from_stdin("on standard input")?,
@@ -264,16 +294,33 @@ impl PublishCommand {
                         ));
                     }
                 };
-                change.run(context, &config, config.publish().set(path, value), revision).await
+
+                let lookup = Lookup::from(lookup);
+                if let Some(text) = lookup.note(&items, &path) {
+                    note(&text);
+                }
+                let publish = config.publish().lookup(lookup).set(path, value);
+                change.run(context, &config, publish, revision).await
             }
-            Self::Delete { namespace, paths, change } => {
+            Self::Delete { namespace, paths, lookup, change } => {
                 let config = change.release.config(&store, &namespace);
                 let (items, revision) = config.items().await?;
-                if let Some(path) = paths.iter().find(|path| !items.iter().any(|(known, _)| known == *path)) {
-                    return Err(no_item(path));
+                let lookup = Lookup::from(lookup);
+                for path in &paths {
+                    lookup.find(&items, path)?.ok_or_else(|| no_item(path))?;
                 }
-                let publish = paths.iter().fold(config.publish(), Publish::remove);
-                change.run(context, &config, publish, revision).await
+                let publish = paths.iter().fold(config.publish().lookup(lookup), Publish::remove);
+                change.run(context, &config, publish, Some(revision)).await
+            }
+            Self::CopySecret { source, destination, path, new_path, lookup, release } => {
+                let lookup = Lookup::from(lookup);
+                let source = release.config(&store, &source);
+                let stored = source.get_with(&path, &lookup).await?.ok_or_else(|| no_item(&path))?;
+
+                let config = release.config(&store, &destination);
+                let copy = config.encrypt_copy(&source, String::from_utf8_lossy(&stored).into()).await?;
+                let publish = config.publish().lookup(lookup).set(new_path.unwrap_or(path), copy);
+                release.run(context, &config, publish).await
             }
             Self::Apply { dir, namespace, change } => {
                 let folder_name = folder_name(&dir)?;
@@ -289,12 +336,12 @@ impl PublishCommand {
                         "the release deletes the items that have no file; namespace={namespace:?} count={without_file}"
                     ));
                 }
-                change.run(context, &config, publish, revision).await
+                change.run(context, &config, publish, Some(revision)).await
             }
             Self::Rollout { namespace, change } => {
                 let config = change.release.config(&store, &namespace);
                 let (_, revision) = config.items().await?;
-                change.run(context, &config, config.publish(), revision).await
+                change.run(context, &config, config.publish(), Some(revision)).await
             }
             Self::Rollback { namespace, to, preview, release } => {
                 let config = release.config(&store, &namespace);
@@ -361,7 +408,7 @@ impl ChangeArgs {
         context: &Context,
         config: &Config,
         mut publish: Publish,
-        revision: i64,
+        revision: Option<i64>,
     ) -> Result<()> {
         for (name, value) in &self.label {
             publish = publish.label(name, value);
@@ -375,8 +422,10 @@ impl ChangeArgs {
         if !self.recipients.is_empty() {
             publish = publish.recipients(&self.recipients);
         }
-        if !self.force {
-            publish = publish.based_on(self.rev.unwrap_or(revision));
+        if !self.force
+            && let Some(revision) = self.rev.or(revision)
+        {
+            publish = publish.based_on(revision);
         }
         let schema = self.schema.as_deref().map(schema_in).transpose()?;
         if let Some(schema) = &schema {

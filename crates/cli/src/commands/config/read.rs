@@ -4,10 +4,12 @@ use std::io::{self, IsTerminal as _};
 
 use clap::{Args, Subcommand, ValueEnum};
 use folkmoot_client::Client;
-use folkmoot_client::recipes::config::{ConfigBuilder, ConfigEvent, ConfigWatch, Reading, Secrets};
+use folkmoot_client::recipes::config::{ConfigBuilder, ConfigEvent, ConfigWatch, Lookup, Reading, Secrets};
 use serde_json::{Map, Value, json};
 
-use super::{KeyFileArgs, LayerArgs, ProfileArgs, SecretArgs, no_item, note_event, note_missing, with_value};
+use super::{
+    KeyFileArgs, KindArgs, LayerArgs, ProfileArgs, SecretArgs, no_item, note_event, note_missing, with_value,
+};
 use crate::context::Context;
 use crate::failure::{Failure, Result};
 use crate::outages::outlast;
@@ -16,9 +18,12 @@ use crate::signals::StopRequests;
 
 #[derive(Subcommand)]
 pub(super) enum ReadCommand {
-    /// Print one item, all items, or the tree that they form
+    /// Print one value, one item, all items, or the tree that they form
+    ///
+    /// With a dotted path, --profile selects the document with that on-profile, and '' the one without.
     #[command(after_help = "\
 Examples:
+  folkmoot config get gateway db.pool_size         one value, from any item
   folkmoot config get gateway limits.yaml          one item, byte for byte
   folkmoot config get gateway                      all items, path and value
   folkmoot config get gateway --tree               the tree, as programs get it
@@ -30,8 +35,10 @@ Examples:
     Get {
         /// Namespace
         namespace: String,
-        /// Item [default: all items]
+        /// Dotted path or item [default: all items]
         path: Option<String>,
+        #[command(flatten)]
+        kind: KindArgs,
         /// Print the tree that all items form, as JSON
         #[arg(long, conflicts_with = "path")]
         tree: bool,
@@ -86,6 +93,9 @@ enum ReadingArg {
 impl ReadCommand {
     pub async fn run(self, context: &Context) -> Result<()> {
         match self {
+            Self::Get { path: None, kind: KindArgs { kind: Some(_) }, .. } => {
+                Err(Failure::usage("--kind requires a path or an item"))
+            }
             Self::Get { namespace, tree: true, selection, secrets, .. } => {
                 let view = TreeView { store: context.store().await?, namespace, selection, secrets };
                 let current = view.open().await?.current();
@@ -95,13 +105,17 @@ impl ReadCommand {
             Self::Get { selection, .. } if !selection.layers.extends.is_empty() => {
                 Err(Failure::usage("--extends requires --tree"))
             }
-            Self::Get { selection, .. }
-                if !selection.profiles.profile.is_empty() || selection.reading.is_some() =>
-            {
-                Err(Failure::usage("--profile and --reading require --tree"))
+            Self::Get { selection, .. } if selection.reading.is_some() => {
+                Err(Failure::usage("--reading requires --tree"))
             }
-            Self::Get { namespace, path, secrets, selection, .. } => {
-                get(context, &namespace, path, secrets, &selection.key).await
+            Self::Get { path: None, selection, .. } if !selection.profiles.profile.is_empty() => {
+                Err(Failure::usage("--profile requires --tree or a dotted path"))
+            }
+            Self::Get { namespace, path, kind, secrets, selection, .. } => {
+                let profiles = selection.profiles.profile;
+                let profile = (!profiles.is_empty()).then(|| profiles.join(","));
+                let lookup = Lookup { kind: kind.kind, profile };
+                get(context, &namespace, path, &lookup, secrets, &selection.key).await
             }
             Self::Watch { namespace, selection, secrets } => {
                 let mut stop_requests = StopRequests::listen()?;
@@ -118,11 +132,12 @@ impl ReadCommand {
     }
 }
 
-/// Prints the item at `path`, or without a path all items with their secrets masked.
+/// Prints the item or the value at `path`, or without a path all items with their secrets masked.
 async fn get(
     context: &Context,
     namespace: &str,
     path: Option<String>,
+    lookup: &Lookup,
     secrets: SecretArgs,
     key: &KeyFileArgs,
 ) -> Result<()> {
@@ -133,14 +148,13 @@ async fn get(
         note_missing(&store, "values").await;
     }
 
-    if secrets.show_secrets {
-        // An item without a ciphertext needs no key.
-        items.retain(|(known, _)| path.as_ref().is_none_or(|path| path == known));
-        items = config.decrypt(items).await?;
-    }
+    let show_secrets = secrets.show_secrets;
     let secrets = secrets.of(&store, namespace).await?;
 
     let Some(path) = path else {
+        if show_secrets {
+            items = config.decrypt(items).await?;
+        }
         for (path, value) in &mut items {
             if let Some(hidden) = secrets.hide_item(path, value) {
                 *value = hidden.into();
@@ -153,9 +167,17 @@ async fn get(
         );
     };
 
-    let (_, value) = items.iter().find(|(known, _)| *known == path).ok_or_else(|| no_item(&path))?;
+    let find = |items: &[_]| lookup.find(items, &path)?.ok_or_else(|| no_item(&path));
+    let mut found = find(&items)?;
+    // A value beside an encrypted one needs no key.
+    if show_secrets && Secrets::needs_key(&found) {
+        items.retain(|(item, _)| *item == found.item);
+        found = find(&config.decrypt(items).await?)?;
+    }
+    let value = &found.value;
+
     // A script would use a mask as the value.
-    if secrets.hide_item(&path, value).is_some() {
+    if !show_secrets && secrets.hides(&found) {
         return Err(Failure::new(format!(
             "item may contain a secret, pass --show-secrets to print it; path={path:?}"
         )));

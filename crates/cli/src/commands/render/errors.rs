@@ -42,6 +42,10 @@ pub fn failure(outer: &Error, absent: &[String]) -> Failure {
     let reason = match (causes().find(|cause| cause.is::<Refusal>()), error.detail()) {
         (Some(refusal), _) => refusal.to_string(),
         (None, Some(detail)) if is_about_text => format!("{}: {detail}", error.kind()),
+        _ if error.kind() == ErrorKind::InvalidOperation => {
+            "invalid operation, check that each value exists, and convert strings with float or int"
+                .to_owned()
+        }
         _ => error.kind().to_string(),
     };
 

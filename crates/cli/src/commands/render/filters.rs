@@ -2,14 +2,15 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD};
-use folkmoot_client::recipes::config::parse_as_written;
-use minijinja::value::{Rest, ValueKind, ValueOrKwargs};
-use minijinja::{AutoEscape, Environment, Error, State, Value, filters};
+use folkmoot_client::recipes::config::{OCTAL_ADVICE, is_ambiguous_octal, parse_as_written};
+use minijinja::value::{Rest, Serde, ValueKind, ValueOrKwargs};
+use minijinja::{AutoEscape, Environment, Error, State, Value, filters, tests};
 
 use super::errors::refusal;
-use super::operators::{meaning, number, text, typed};
-use super::values::{check_defined, from_bytes, from_tree, is_literal, to_text, to_yaml, with_marks};
-use crate::commands::config::literals::unmark_json;
+use super::values::{
+    check_defined, from_bytes, from_tree, is_literal, to_text, to_yaml, with_marks, written,
+};
+use crate::commands::config::literals::{self, unmark_json};
 use crate::values::boolean;
 
 /// Converting this many bytes counts as one instruction.
@@ -41,13 +42,10 @@ pub fn install(environment: &mut Environment<'static>) {
 
     environment.add_filter("tojson", to_json);
     environment.add_filter("format", format);
+    environment.add_filter("int", to_int);
 
     prepare_input(environment, "join", Value::from_function(filters::join), items_as_text);
-    prepare_input(environment, "int", Value::from_function(filters::int), |value| Ok(typed(value)));
-    prepare_input(environment, "float", Value::from_function(filters::float), |value| Ok(number(value)));
-    prepare_input(environment, "abs", Value::from_function(filters::abs), |value| Ok(number(value)));
-    prepare_input(environment, "round", Value::from_function(filters::round), |value| Ok(number(value)));
-    prepare_input(environment, "sum", Value::from_function(filters::sum), items_as_numbers);
+    prepare_input(environment, "float", Value::from_function(filters::float), number);
     prepare_input(environment, "min", Value::from_function(filters::min), sortable);
     prepare_input(environment, "max", Value::from_function(filters::max), sortable);
     prepare_input(environment, "sort", Value::from_function(filters::sort), sortable);
@@ -61,6 +59,39 @@ pub fn install(environment: &mut Environment<'static>) {
     ] {
         prepare_input(environment, name, filter, text);
     }
+
+    install_strict_tests(environment);
+}
+
+/// Makes the tests that compare refuse undefined values, or a mistyped name in `selectattr` would select nothing.
+fn install_strict_tests(environment: &mut Environment<'static>) {
+    for (names, test) in [
+        (&["==", "eq", "equalto"][..], tests::is_eq as fn(&Value, &Value) -> bool),
+        (&["!=", "ne"], tests::is_ne),
+        (&["<", "lt", "lessthan"], tests::is_lt),
+        (&["<=", "le"], tests::is_le),
+        (&[">", "gt", "greaterthan"], tests::is_gt),
+        (&[">=", "ge"], tests::is_ge),
+    ] {
+        for &name in names {
+            environment.add_test(name, move |left: &Value, right: &Value| -> Result<bool, Error> {
+                check_defined(left)?;
+                check_defined(right)?;
+                Ok(test(left, right))
+            });
+        }
+    }
+
+    environment.add_test("in", |state: &State, value: &Value, container: &Value| {
+        check_defined(value)?;
+        check_defined(container)?;
+        if container.is_none() {
+            return Err(refusal(
+                "test in needs a list, a map or a text, replace a null with default([], true)",
+            ));
+        }
+        tests::is_in(state, value, container)
+    });
 }
 
 /// The filter `tojson`. Marks carry the literals through the engine's serializer, so that they print without quotes.
@@ -127,8 +158,41 @@ fn items_as_text(list: &Value) -> Filtered {
     list.try_iter()?.map(convert).collect()
 }
 
-fn items_as_numbers(list: &Value) -> Filtered {
-    Ok(list.try_iter()?.map(|item| number(&item)).collect())
+/// Returns the text that a value prints as.
+fn text(value: &Value) -> Filtered {
+    if value.as_str().is_some() && !is_literal(value) {
+        Ok(value.clone())
+    } else {
+        to_text(value).map(Value::from)
+    }
+}
+
+/// Returns the number or the boolean that a text spells, or else the value itself.
+fn meaning(value: &Value) -> Value {
+    match written(value).and_then(literals::meaning) {
+        Some(meaning) => Serde(meaning).into(),
+        None => value.clone(),
+    }
+}
+
+/// Returns the number that a text spells, or else the value itself. Refuses a text such as `0400`.
+fn number(value: &Value) -> Filtered {
+    if value.as_str().is_some_and(is_ambiguous_octal) {
+        return Err(refusal(format!("{OCTAL_ADVICE}, or apply int(base=8) or int(base=10)")));
+    }
+    let meaning = meaning(value);
+    Ok(if meaning.is_number() || is_literal(value) { meaning } else { value.clone() })
+}
+
+/// The filter `int(default, base)`. Without a base, it reads each spelling of a number, such as `0x1F`.
+fn to_int(state: &mut State, value: &Value, options: Rest<ValueOrKwargs>) -> Filtered {
+    check_defined(value)?;
+    let mut arguments = options.into_values();
+    let names_base = |option: &Value| option.get_attr("base").is_ok_and(|base| !base.is_undefined());
+    let has_base = arguments.len() > 1 || arguments.iter().any(names_base);
+
+    arguments.insert(0, if has_base { value.clone() } else { number(value)? });
+    Value::from_function(filters::int).call(state, &arguments)
 }
 
 /// Counts a text towards the limit of instructions, and returns it.

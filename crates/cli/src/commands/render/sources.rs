@@ -19,6 +19,9 @@ use crate::output::note;
 
 /// Pause before a watch that has failed is read again.
 const WATCH_RETRY_PAUSE: Duration = Duration::from_secs(5);
+/// Replaces the error of a source for publishers. That error has its name, which a template can compute from a secret.
+const UNREADABLE: &str =
+    "template uses a namespace, service or key that cannot be read, see the log of render";
 
 /// A function of templates.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -78,21 +81,29 @@ pub struct Sources<'a> {
     revision: i64,
     /// Whether a watch began after that revision, and so misses the changes between.
     has_gap: bool,
+    has_failed_read: bool,
 }
 
 impl<'a> Sources<'a> {
     pub fn new(store: Client, reader: Reader<'a>) -> Self {
-        Self { store, reader, feeds: BTreeMap::new(), revision: 0, has_gap: false }
+        Self { store, reader, feeds: BTreeMap::new(), revision: 0, has_gap: false, has_failed_read: false }
     }
 
     /// Starts an update: the next values are current.
     pub fn refresh(&mut self) {
         self.revision = 0;
         self.has_gap = false;
+        self.has_failed_read = false;
     }
 
     /// Returns the value of a source, and follows it from now on. A missing key and an empty namespace are undefined.
     pub async fn value(&mut self, source: &Source) -> Result<Value> {
+        let value = self.read(source).await;
+        self.has_failed_read |= value.is_err();
+        value
+    }
+
+    async fn read(&mut self, source: &Source) -> Result<Value> {
         if !self.feeds.contains_key(source) {
             let feed = self.open(source).await?;
             self.feeds.insert(source.clone(), feed);
@@ -241,6 +252,7 @@ impl<'a> Sources<'a> {
     /// The suspects are the releases being checked, which have no verdict yet. If there are none, all releases are
     /// suspects. With `may_retry`, [`Self::retry`] gives the rejected releases another try.
     pub async fn reject(&mut self, reason: &str, may_retry: bool) -> bool {
+        let reason = if self.has_failed_read { UNREADABLE } else { reason };
         let unchecked_releases = self.configs().filter(|config| config.is_checking).count();
         // At the start, all namespaces are checked together, so a good release may be rejected with a bad one.
         let is_cause_unclear = unchecked_releases > 1;

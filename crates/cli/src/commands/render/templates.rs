@@ -9,9 +9,8 @@ use parking_lot::Mutex;
 
 use super::errors::{failure, refusal};
 use super::includes::Includes;
-use super::rewrite::rewrite;
 use super::sources::{Kind, Source, Sources};
-use super::{filters, operators, values};
+use super::{filters, values};
 use crate::child::CredentialArgs;
 use crate::failure::{Failure, Result};
 
@@ -123,10 +122,9 @@ impl Templates {
         environment.set_fuel(Some(FUEL));
         // Errors then name their expression.
         environment.set_debug(true);
-        environment.set_loader(move |name| Ok(includes.read(name)?.as_deref().map(rewrite)));
+        environment.set_loader(move |name| includes.read(name));
 
         let requests = Requests::default();
-        operators::install(&mut environment);
         filters::install(&mut environment);
         requests.install(&mut environment, namespace, credentials);
 
@@ -134,7 +132,6 @@ impl Templates {
         for &name in names {
             let text = std::fs::read_to_string(name)
                 .map_err(|error| Failure::new(format!("{error}; template={name}")))?;
-            let text = rewrite(&text);
             environment.template_from_named_str(name, &text).map_err(|error| failure(&error, &[]))?;
             templates.push((name.to_owned(), text));
         }

@@ -57,9 +57,7 @@ pub(crate) struct Item {
 impl Item {
     /// Returns the names of the item's place in the tree.
     pub fn names(&self) -> Vec<&str> {
-        let mut names: Vec<_> = self.place.split('/').filter(|name| !name.is_empty()).collect();
-        names.pop_if(|name| *name == "_");
-        names
+        names(&self.place)
     }
 
     pub fn settings(&self) -> impl Iterator<Item = &Settings> {
@@ -253,6 +251,27 @@ fn toml_value(value: &Spanned<DeValue<'_>>, text: &str, reading: Reading) -> Res
     Ok(if reading == Reading::Written { scalars::as_written(number, written) } else { number })
 }
 
+/// Returns the names of a place in the tree.
+pub(crate) fn names(place: &str) -> Vec<&str> {
+    let mut names: Vec<_> = place.split('/').filter(|name| !name.is_empty()).collect();
+    names.pop_if(|name| *name == "_");
+    names
+}
+
+/// Returns the suffix of an item's path in lowercase; empty if it has none.
+pub(crate) fn suffix(path: &str) -> String {
+    path.rsplit_once('.').map_or("", |(_, suffix)| suffix).to_ascii_lowercase()
+}
+
+/// Drops the line break with which `echo` and editors end a single line.
+pub(crate) fn without_line_end(text: &str) -> &str {
+    let mut lines = text.lines();
+    match (lines.next(), lines.next()) {
+        (Some(only_line), None) => only_line,
+        _ => text,
+    }
+}
+
 /// Parses one item, in the format that the suffix of its path names. With an unknown suffix it is one plain value.
 pub(crate) fn parse(path: &str, bytes: &[u8], reading: Reading) -> Result<Item> {
     let refuse = |why: String| Error::new(ErrorKind::InvalidConfig, format!("{why} path={path:?}"));
@@ -280,13 +299,7 @@ pub(crate) fn parse(path: &str, bytes: &[u8], reading: Reading) -> Result<Item> 
         "txt" => Ok(single(whole.into())),
         _ => {
             place = path;
-            // `echo` and editors end a single line with a line break.
-            let mut lines = text.lines();
-            let value = match (lines.next(), lines.next()) {
-                (Some(only_line), None) => only_line,
-                _ => text,
-            };
-            Ok(single(scalars::plain(value, reading)))
+            Ok(single(scalars::plain(without_line_end(text), reading)))
         }
     };
     let contents = contents.map_err(refuse)?;

@@ -1,12 +1,14 @@
 //! Parses items, and builds one tree from them. Performs no I/O.
 
+mod edit;
 pub(super) mod item;
 pub(super) mod limits;
 pub(super) mod marks;
+pub(super) mod paths;
 pub(super) mod pointers;
 mod profiles;
 mod properties;
-mod scalars;
+pub(super) mod scalars;
 pub(super) mod slots;
 pub(super) mod spring;
 pub(super) mod tree;

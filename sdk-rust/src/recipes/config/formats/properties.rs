@@ -91,12 +91,17 @@ pub(crate) fn java_slots(text: &str) -> Option<Vec<Slot>> {
         let property = Property::new(&line, 0).ok()?;
         let separators = if property.key.ends_with("[]") { "," } else { "" };
         let mut rest = property.value.trim_start_matches(BLANKS);
+        if rest.is_empty() && find_unescaped(&line, "=:").is_some() {
+            let end = offsets.last()? + 1;
+            slots.push(Slot { entry_start: offsets[0], span: end..end, value: Scalar::text("") });
+        }
         while !rest.is_empty() {
             let first = line.len() - rest.len();
             let length = find_unescaped(rest, separators).unwrap_or(rest.len());
             if length > 0 {
                 let span = offsets[first]..offsets[first + length - 1] + 1;
-                slots.push(Slot { span, value: Scalar::text(unescape(&rest[..length])?) });
+                let entry_start = if separators.is_empty() { offsets[0] } else { span.start };
+                slots.push(Slot { entry_start, span, value: Scalar::text(unescape(&rest[..length])?) });
             }
             rest = rest.get(length + 1..).unwrap_or_default().trim_start_matches(BLANKS);
         }
@@ -354,8 +359,11 @@ pub(crate) fn dotenv_slots(text: &str) -> Option<Vec<Slot>> {
             let is_literal = has_type(Reading::Default) || has_type(Reading::Alternative);
 
             let (_, from_value) = rest.split_once('=')?;
-            let span = text.len() - from_value.len()..text.len() - after.len();
-            slots.push(Slot { span, value: Scalar { text: written_text(&written), is_literal } });
+            let padded = from_value[..from_value.len() - after.len()].trim_end_matches(BLANKS);
+            let end = text.len() - from_value.len() + padded.len();
+            let span = end - padded.trim_start_matches(BLANKS).len()..end;
+            let value = Scalar { text: written_text(&written), is_literal };
+            slots.push(Slot { entry_start: text.len() - rest.len(), span, value });
             rest = after;
         }
         rest = rest.split_once('\n').map_or("", |(_, next)| next.trim_start());

@@ -7,6 +7,19 @@ use super::item::Reading;
 /// Converting such an integer to a float would silently lose precision.
 pub(crate) const TOO_LARGE: &str = "integer exceeds 64 bits; to store it as a string, put it in quotes";
 pub(crate) const NOT_FINITE: &str = "number is not finite; to store it as a string, put it in quotes";
+/// What to do about a value for which [`is_ambiguous_octal`] holds. It has examples, because the value may be a secret.
+pub const OCTAL_ADVICE: &str =
+    "a number with a leading zero could be octal or decimal, so write it like 0o400 or 400";
+
+/// Returns whether a text such as `0400` is one number in octal, and another in decimal. `007` and `089` are not.
+pub fn is_ambiguous_octal(text: &str) -> bool {
+    let digits = split_sign(text.trim()).1.replace('_', "");
+    digits.starts_with('0') && has_only_digits(&digits, 8) && digits.trim_start_matches('0').len() > 1
+}
+
+fn is_octal(text: &str) -> bool {
+    split_sign(text).1.strip_prefix("0o").is_some_and(|digits| has_only_digits(digits, 8))
+}
 
 /// Reads a value without a format. By default it is a text, unless a boolean or a number prints the same.
 pub(crate) fn plain(text: &str, reading: Reading) -> Value {
@@ -14,6 +27,7 @@ pub(crate) fn plain(text: &str, reading: Reading) -> Value {
         "true" => Some(true.into()),
         "false" => Some(false.into()),
         number if is_integer(number) => integer(number, 10).ok(),
+        number if is_octal(number) => integer(&number.replace("0o", ""), 8).ok(),
         number => float(number).ok(),
     };
     let Some(typed) = typed else { return text.into() };

@@ -13,6 +13,12 @@ use super::{properties, yaml};
 pub(crate) const NOT_REPLACEABLE: &str =
     "secret cannot be replaced within its document, write it as a quoted text or as an item of its own";
 
+/// Begins the ciphertext of a [literal](Scalar::is_literal), which loses its quotes when it is decrypted.
+pub(crate) const LITERAL_PREFIX: &str = "folkmoot-age-literal:";
+
+/// Characters that some parsers drop, refuse or take for a line break.
+pub(crate) const INVISIBLE: &str = "\u{2028}\u{2029}\u{feff}\u{fffe}\u{ffff}";
+
 /// A single value, without its quotes and escapes.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Scalar {
@@ -36,6 +42,8 @@ impl Scalar {
 
 /// A value and its bytes in the item, with its quotes.
 pub(crate) struct Slot {
+    /// The start of its key, or of the value itself in a list.
+    pub entry_start: usize,
     pub span: Range<usize>,
     pub value: Scalar,
 }
@@ -55,7 +63,7 @@ impl Quoting {
         let text = &value.text;
         match self {
             _ if value.is_literal => text.clone(),
-            Self::Json => format!("\"{}\"", escape(text, "\"\\\u{2028}\u{2029}\u{feff}\u{fffe}\u{ffff}")),
+            Self::Json => format!("\"{}\"", escape(text, &format!("\"\\{INVISIBLE}"))),
             Self::Dotenv => format!("\"{}\"", text.replace('\\', "\\\\").replace('"', "\\\"")),
             // A separator at the start of a value would count as the end of the key.
             Self::Properties if text.starts_with([' ', '=', ':']) => format!("\\{}", escape(text, "\\,")),
@@ -84,7 +92,8 @@ pub(crate) type Replacements = BTreeMap<usize, Scalar>;
 /// The text of a valid item, with its values in the order of the text.
 pub(crate) struct ItemText<'a> {
     pub path: &'a str,
-    text: &'a str,
+    /// The item without its byte order mark.
+    pub text: &'a str,
     quoting: Quoting,
     pub slots: Vec<Slot>,
 }
@@ -92,13 +101,19 @@ pub(crate) struct ItemText<'a> {
 impl<'a> ItemText<'a> {
     /// Returns `None` if the item is invalid.
     pub fn new(path: &'a str, bytes: &'a [u8]) -> Option<Self> {
+        let mut item = Self::with_empty_values(path, bytes)?;
+        item.slots.retain(|slot| !slot.value.text.is_empty());
+        Some(item)
+    }
+
+    /// Like [`Self::new`], but empty texts have slots too.
+    pub fn with_empty_values(path: &'a str, bytes: &'a [u8]) -> Option<Self> {
         // The scanners below rely on valid syntax, and on the limits of the parser.
         let item = item::parse(path, bytes, Reading::Written).ok()?;
         let whole = str::from_utf8(bytes).ok()?;
         let text = whole.strip_prefix('\u{feff}').unwrap_or(whole);
 
-        let suffix = path.rsplit_once('.').map_or("", |(_, suffix)| suffix).to_ascii_lowercase();
-        let (quoting, mut slots) = match &*suffix {
+        let (quoting, mut slots) = match &*item::suffix(path) {
             "json" => (Quoting::Json, json_slots(text)?),
             "toml" => (Quoting::Json, toml_slots(text)?),
             "yaml" | "yml" => (Quoting::Json, yaml::slots(text)?),
@@ -106,13 +121,31 @@ impl<'a> ItemText<'a> {
             "env" => (Quoting::Dotenv, properties::dotenv_slots(text)?),
             _ => {
                 let value = Scalar::text(written_text(&item.documents.first()?.value));
-                (Quoting::None, vec![Slot { span: 0..text.len(), value }])
+                (Quoting::None, vec![Slot { entry_start: 0, span: 0..text.len(), value }])
             }
         };
 
-        slots.retain(|slot| !slot.value.text.is_empty());
         slots.sort_by_key(|slot| slot.span.start);
         Some(Self { path, text, quoting, slots })
+    }
+
+    /// Returns a value with the quotes and escapes of the item's format.
+    pub fn spell(&self, value: &Scalar) -> String {
+        self.quoting.write(value)
+    }
+
+    /// Returns the item with each candidate replaced by the index of its slot, which [`number_in`] reads.
+    ///
+    /// Only the parsers decide where a value lies in the tree, so parsing the result shows which slot holds which value.
+    pub fn numbered(&self, is_candidate: impl Fn(&Scalar) -> bool) -> Option<Bytes> {
+        let candidates = self.slots.iter().enumerate().filter(|(_, slot)| is_candidate(&slot.value));
+        let numbers = candidates.map(|(index, _)| (index, Scalar::text(format!("slot{index}"))));
+        self.replace(&numbers.collect()).ok()
+    }
+
+    /// Returns the blank that must precede a new value, where YAML has nothing after a key's colon.
+    pub fn gap(&self, span: &Range<usize>) -> &'static str {
+        if span.is_empty() && matches!(self.quoting, Quoting::Json) { " " } else { "" }
     }
 
     /// Returns the item with other values.
@@ -122,12 +155,18 @@ impl<'a> ItemText<'a> {
         for (index, value) in replacements {
             let span = &self.slots[*index].span;
             text += self.text.get(end..span.start).ok_or(NOT_REPLACEABLE)?;
-            text += &self.quoting.write(value);
+            text += self.gap(span);
+            text += &self.spell(value);
             end = span.end;
         }
         text += self.text.get(end..).ok_or(NOT_REPLACEABLE)?;
         Ok(text.into())
     }
+}
+
+/// Returns the index of the slot that holds a value of a [numbered](ItemText::numbered) item.
+pub(crate) fn number_in(value: &Value) -> Option<usize> {
+    value.as_str()?.strip_prefix("slot")?.parse().ok()
 }
 
 /// Returns whether two texts of an item have the same documents in every reading.
@@ -148,6 +187,7 @@ pub(crate) fn written_text(value: &Value) -> String {
 fn json_slots(text: &str) -> Option<Vec<Slot>> {
     let is_syntax = |next: char| next.is_ascii_whitespace() || "{}[],:".contains(next);
     let mut slots = Vec::new();
+    let mut key_start = None;
     let mut rest = text.trim_start_matches(is_syntax);
     while !rest.is_empty() {
         let (value, length) = if rest.starts_with('"') {
@@ -159,9 +199,15 @@ fn json_slots(text: &str) -> Option<Vec<Slot>> {
         };
 
         let start = text.len() - rest.len();
-        let is_key = rest[length..].trim_start().starts_with(':');
-        if !is_key {
-            slots.push(Slot { span: start..start + length, value });
+        if let Some(after_key) = rest[length..].trim_start().strip_prefix(':') {
+            let has_single_value = !after_key.trim_start().starts_with(['{', '[']);
+            key_start = has_single_value.then_some(start);
+        } else {
+            slots.push(Slot {
+                entry_start: key_start.take().unwrap_or(start),
+                span: start..start + length,
+                value,
+            });
         }
         rest = rest[length..].trim_start_matches(is_syntax);
     }
@@ -171,18 +217,20 @@ fn json_slots(text: &str) -> Option<Vec<Slot>> {
 fn toml_slots(text: &str) -> Option<Vec<Slot>> {
     let table = DeTable::parse(text).ok()?;
     let mut slots = Vec::new();
-    let mut pending = Vec::from_iter(table.get_ref().values());
-    while let Some(node) = pending.pop() {
+    let mut pending = Vec::from_iter(table.get_ref().iter().map(|(key, node)| (key.span().start, node)));
+    while let Some((entry_start, node)) = pending.pop() {
         let span = node.span();
         match node.get_ref() {
-            DeValue::Table(table) => pending.extend(table.values()),
-            DeValue::Array(list) => pending.extend(list.iter()),
-            DeValue::String(string) => slots.push(Slot { span, value: Scalar::text(string.to_string()) }),
+            DeValue::Table(table) => pending.extend(table.iter().map(|(key, node)| (key.span().start, node))),
+            DeValue::Array(list) => pending.extend(list.iter().map(|node| (node.span().start, node))),
+            DeValue::String(string) => {
+                slots.push(Slot { entry_start, span, value: Scalar::text(string.to_string()) })
+            }
             other => {
                 // Readers receive a date as its text.
                 let is_literal = !matches!(other, DeValue::Datetime(_));
                 let value = Scalar { text: text.get(span.clone())?.to_owned(), is_literal };
-                slots.push(Slot { span, value });
+                slots.push(Slot { entry_start, span, value });
             }
         }
     }

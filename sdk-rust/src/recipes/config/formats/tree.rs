@@ -10,7 +10,7 @@ use serde_json::{Map, Value};
 use super::item::{Item, Reading, parse};
 use super::limits::TreeSize;
 use super::profiles::{self, Profiles, Settings};
-use super::spring;
+use super::{scalars, spring};
 use crate::error::{Error, ErrorKind, Result};
 
 /// New values by path; `None` removes an item.
@@ -59,9 +59,11 @@ pub(crate) fn copy_values<'a>(tree: &mut Value, other: &Value, paths: impl Itera
 }
 
 /// Copies the single value at `path` from `other`, which has the same shape. Returns whether that changed `tree`.
+/// A text such as `0400` stays, because its number would be a guess.
 pub(crate) fn copy_value(tree: &mut Value, other: &Value, path: &str) -> bool {
-    let pointer = format!("/{}", path.replace('~', "~0"));
+    let pointer = pointer_of(path);
     match (tree.pointer_mut(&pointer), other.pointer(&pointer)) {
+        (Some(Value::String(text)), _) if scalars::is_ambiguous_octal(text) => false,
         (Some(value), Some(other)) if !other.is_object() && !other.is_array() => {
             let has_changed = *value != *other;
             *value = other.clone();
@@ -69,6 +71,11 @@ pub(crate) fn copy_value(tree: &mut Value, other: &Value, path: &str) -> bool {
         }
         _ => false,
     }
+}
+
+/// Converts a path such as `limits/rps` to a JSON pointer.
+pub(crate) fn pointer_of(path: &str) -> String {
+    format!("/{}", path.replace('~', "~0"))
 }
 
 /// Inserts the value of an item at its place in the tree. Returns false on a conflict: only objects can be merged,

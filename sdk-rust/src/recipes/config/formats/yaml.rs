@@ -98,7 +98,7 @@ pub(crate) fn slots(text: &str) -> Option<Vec<Slot>> {
     let mut slots = Vec::new();
     let mut role = Role::Element;
     let mut outer_roles = Vec::new();
-    let mut previous_end = 0;
+    let mut previous = 0..0;
     while let Some(event) = parser.next_event() {
         let (event, span) = event.ok()?;
         let next_role = match role {
@@ -122,14 +122,25 @@ pub(crate) fn slots(text: &str) -> Option<Vec<Slot>> {
             Event::Scalar(content, style, _, tag) => {
                 let mut span = span.byte_range()?;
                 if matches!(style, ScalarStyle::Literal | ScalarStyle::Folded) {
-                    span = whole_block(text, previous_end, span.end)?;
+                    span = whole_block(text, previous.end, span.end)?;
                 }
-                previous_end = span.end;
+                // The parser reports an omitted value as a `~` that the text lacks. It belongs after the colon.
+                if style == ScalarStyle::Plain && content == "~" && text.get(span.clone()) != Some("~") {
+                    let after_colon = text.get(previous.end..)?.trim_start().strip_prefix(':');
+                    let Some(after_colon) = after_colon.filter(|_| role == Role::Value) else {
+                        role = next_role;
+                        continue;
+                    };
+                    let offset = text.len() - after_colon.len();
+                    span = offset..offset;
+                }
+                let entry_start = if role == Role::Value { previous.start } else { span.start };
+                previous = span.clone();
 
                 let Scalar { text, is_plain } = scalar(content.into_owned(), style, tag.as_deref()).ok()?;
                 if role != Role::Key {
                     let is_literal = is_plain && has_type(&text);
-                    slots.push(Slot { span, value: slots::Scalar { text, is_literal } });
+                    slots.push(Slot { entry_start, span, value: slots::Scalar { text, is_literal } });
                 }
                 role = next_role;
             }

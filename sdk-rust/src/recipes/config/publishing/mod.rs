@@ -6,4 +6,5 @@ mod recipients;
 mod removal;
 pub(super) mod responses;
 mod retry;
+mod unused;
 pub(super) mod wait;

@@ -12,6 +12,7 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::kv::{Compare, Delete, Get, Is, KeyValue, Keys, Op, Put, Txn};
 use crate::recipes::config::formats::item;
 use crate::recipes::config::formats::limits::CHANGE_BYTES_MAX;
+use crate::recipes::config::formats::paths::Lookup;
 use crate::recipes::config::formats::tree::{self, Changes, Items};
 use crate::recipes::config::namespace::{
     Config, HEAD, RECIPIENTS, RECORDS, SCHEMA, STAGED, VALUES, items_prefix,
@@ -23,7 +24,8 @@ use crate::recipes::config::rules::ReleaseState;
 use crate::recipes::config::secrets::cipher::{Keyring, Recipients, is_ciphertext};
 use crate::recipes::config::secrets::encryption::{self, Encryption};
 use crate::recipes::config::secrets::masking::{ItemChange, Secrets};
-use crate::recipes::config::secrets::schema;
+use crate::recipes::config::secrets::{misplaced, schema};
+use crate::recipes::keys::check_new_name;
 use crate::{environment, runtime};
 
 /// A store accepts 128 operations by default, and a release needs some for itself.
@@ -69,7 +71,11 @@ enum Action {
 pub struct Publish {
     config: Config,
     action: Action,
+    /// New values by item or by dotted path.
     changes: Changes,
+    /// The names in `changes` that are items, whatever `lookup` says.
+    item_names: BTreeSet<String>,
+    lookup: Lookup,
     /// A new schema, or its removal.
     schema: Option<Option<Bytes>>,
     /// New recipients, or the fault in their list.
@@ -106,6 +112,8 @@ impl Config {
             config: self.clone(),
             action: Action::Change,
             changes: Changes::new(),
+            item_names: BTreeSet::new(),
+            lookup: Lookup::default(),
             schema: None,
             recipients: None,
             options,
@@ -345,14 +353,37 @@ impl Publish {
         self
     }
 
-    /// Sets an item.
+    /// Sets an item, or the single value at a dotted path such as `db.pool_size`. [`Lookup`] tells them apart.
+    ///
+    /// A value is edited within the item that holds it, and the rest of that item stays as it is, including concurrent
+    /// edits of other values. A new value becomes an item of its own, such as `db/pool_size`.
     pub fn set(self, path: impl Into<String>, value: impl AsRef<[u8]>) -> Self {
         self.change(path.into(), Some(Bytes::copy_from_slice(value.as_ref())))
     }
 
-    /// Removes an item.
+    /// Removes an item, or the single value at a dotted path.
     pub fn remove(self, path: impl Into<String>) -> Self {
         self.change(path.into(), None)
+    }
+
+    /// Like [`Publish::set`], but `name` is always an item.
+    pub fn set_item(mut self, name: impl Into<String>, value: impl AsRef<[u8]>) -> Self {
+        let name = name.into();
+        self.item_names.insert(name.clone());
+        self.set(name, value)
+    }
+
+    /// Like [`Publish::remove`], but `name` is always an item.
+    pub fn remove_item(mut self, name: impl Into<String>) -> Self {
+        let name = name.into();
+        self.item_names.insert(name.clone());
+        self.remove(name)
+    }
+
+    /// Chooses among the meanings of the names in [`Publish::set`] and [`Publish::remove`].
+    pub fn lookup(mut self, lookup: Lookup) -> Self {
+        self.lookup = lookup;
+        self
     }
 
     fn change(mut self, path: String, value: Option<Bytes>) -> Self {
@@ -364,7 +395,8 @@ impl Publish {
         self
     }
 
-    /// Removes all items that this publication does not set, except those that consist of encrypted secrets.
+    /// Removes all items that this publication does not set, except those that consist of encrypted secrets. Every name
+    /// is then an item.
     pub fn replace(mut self) -> Self {
         self.options.replace = true;
         self
@@ -649,12 +681,16 @@ impl Publish {
             return Err(Error::invalid("publication must have an item count=0"));
         }
 
+        if *replace && self.lookup.is_always_path() {
+            return Err(Error::invalid("a replacement takes whole items, omit kind and profile"));
+        }
+
         // A replacement may repeat any number of unchanged items.
-        if *replace { Ok(()) } else { self.check_changes(&self.changes) }
+        if *replace { Ok(()) } else { Self::check_size(&self.changes) }
     }
 
-    /// Checks that the changes fit into one transaction, and that each new item has a valid path and can be parsed.
-    fn check_changes(&self, changes: &Changes) -> Result<()> {
+    /// Checks that the changes fit into one transaction.
+    fn check_size(changes: &Changes) -> Result<()> {
         let count = changes.len();
         let bytes = changes.iter().map(|(path, value)| size_bytes(path, value)).sum::<usize>();
         if count > ITEMS_MAX || bytes > CHANGE_BYTES_MAX {
@@ -667,7 +703,12 @@ impl Publish {
                  split it count={count} bytes={bytes} largest={largest:?}"
             )));
         }
+        Ok(())
+    }
 
+    /// Checks that the changes fit into one transaction, and that each new item has a valid path and can be parsed.
+    fn check_changes(&self, changes: &Changes) -> Result<()> {
+        Self::check_size(changes)?;
         for (path, value) in changes {
             if let Some(value) = value {
                 self.config.key(path)?;
@@ -682,6 +723,7 @@ impl Publish {
     /// Each release and each preview passes here, so no secret reaches a namespace with recipients in the clear (CF-24).
     async fn prepare(&self, snapshot: &Snapshot) -> Result<Option<(Plan, BTreeSet<String>)>> {
         let mut plan = self.plan(snapshot).await?;
+        self.check_new_names(snapshot, &plan)?;
         let mut secrets = None;
 
         // An abort stores no value, and must work in any state.
@@ -708,7 +750,37 @@ impl Publish {
                 "secrets of the release were purged, the rollback keeps the current ones"
             );
         }
+        self.warn_of_misplaced_secrets(snapshot, &plan);
         Ok(Some((plan, secrets)))
+    }
+
+    /// Warns of new values that are named like a secret, but aren't one. A new schema or new recipients check all values.
+    fn warn_of_misplaced_secrets(&self, snapshot: &Snapshot, plan: &Plan) {
+        let Some(schema) = self.schema_after(snapshot) else { return };
+        let checks_all = snapshot.schema.as_ref() != Some(schema) || self.changes_recipients(snapshot);
+        let checked = if checks_all { &Items::new() } else { &snapshot.items };
+
+        for (item, path) in misplaced::find(schema, &self.secrets(snapshot), &plan.items, checked) {
+            tracing::warn!(
+                item,
+                path,
+                "value is named like a secret, but the schema doesn't mark this path, so it is stored in the clear; \
+                 mark it, or to put a file at the root, name it _ as in _.yaml"
+            );
+        }
+    }
+
+    /// Checks the names that the plan creates. A rollback or a promotion only repeats names of earlier releases.
+    fn check_new_names(&self, snapshot: &Snapshot, plan: &Plan) -> Result<()> {
+        if !matches!(self.action, Action::Change) {
+            return Ok(());
+        }
+        if snapshot.ledger.0.is_empty() {
+            check_new_name("namespace", &self.config.namespace)?;
+        }
+
+        let mut new_items = plan.items.keys().filter(|path| !snapshot.items.contains_key(*path));
+        new_items.try_for_each(|path| check_new_name("item", path))
     }
 
     /// Completes the plan with the stored secrets that it does not supply, checks it while the supplied ones are in the
@@ -746,8 +818,10 @@ impl Publish {
         let sets_recipients = self.changes_recipients(snapshot);
         let may_encrypt = !config.keys.is_ciphertext_only;
         let expected = recipients.clone();
+        let namespace = config.namespace.clone();
         let encrypt = move |keyring: &Keyring| {
             let encryption = Encryption {
+                namespace: &namespace,
                 recipients: &recipients,
                 sets_recipients,
                 keyring,
@@ -760,7 +834,9 @@ impl Publish {
 
         // Ciphertexts are larger than their values.
         self.check_changes(&ledger::difference(&snapshot.items, &plan.items))?;
-        if !encryption::violations(&plan.items, &self.secrets(snapshot), &expected)?.is_empty() {
+        if !encryption::violations(&config.namespace, &plan.items, &self.secrets(snapshot), &expected)?
+            .is_empty()
+        {
             return Err(Error::internal("a secret was not encrypted, and nothing was published"));
         }
         Ok(places)
@@ -775,7 +851,8 @@ impl Publish {
 
         for items in &states {
             if let Some((path, _)) =
-                encryption::violations(items, &self.secrets(snapshot), recipients)?.pop_first()
+                encryption::violations(&self.config.namespace, items, &self.secrets(snapshot), recipients)?
+                    .pop_first()
             {
                 let text =
                     "a stored secret must be encrypted for all readers, publish without a rollout first";
@@ -837,7 +914,7 @@ impl Publish {
 
         // Only a rollback continues below, with the number of the release that it restores.
         let to = match self.action {
-            Action::Change => return self.plan_change(snapshot),
+            Action::Change => return self.plan_change(snapshot).await,
             // A revert takes back the release that was written at `revision`, unless a change has followed it.
             Action::Revert(revision) if !is_newest(revision) => return Err(conflict()),
             Action::Revert(_) if last_is_abort => {
@@ -879,7 +956,7 @@ impl Publish {
     }
 
     /// Plans a change of items, of the schema, of the recipients or of `keep`, for all readers or as a rollout.
-    fn plan_change(&self, snapshot: &Snapshot) -> Result<Plan> {
+    async fn plan_change(&self, snapshot: &Snapshot) -> Result<Plan> {
         let rollout = self.rollout();
         let running = &snapshot.head.rollout;
         if self.changes_recipients(snapshot) && (rollout.is_some() || running.is_some()) {
@@ -895,7 +972,8 @@ impl Publish {
         } else {
             snapshot.items.clone()
         };
-        let items = ledger::changed(base, &self.changes);
+        let changes = self.item_changes(&base).await?;
+        let items = ledger::changed(base, &changes);
 
         let changes_items = items != snapshot.items;
         let changes_schema = self.schema_after(snapshot) != snapshot.schema.as_ref();
@@ -908,6 +986,26 @@ impl Publish {
             None => ReleaseKind::Publish,
         };
         Ok(Plan { kind, restored: None, items, rollout: rollout.or_else(|| running.clone()) })
+    }
+
+    /// Returns the changes as whole items. Each attempt edits the `stored` items anew, so no concurrent edit is lost.
+    async fn item_changes(&self, stored: &Items) -> Result<Changes> {
+        if self.options.replace {
+            return Ok(self.changes.clone());
+        }
+
+        let (whole, named) =
+            self.changes.clone().into_iter().partition(|(name, _)| self.item_names.contains(name));
+        let resolved = self.lookup.resolve(stored, &named, &whole)?;
+        let changes = if resolved.has_edits() {
+            // Edits of a large item take long, and the client's threads also renew leases.
+            let task = self.config.client.connections()?.handle.spawn_blocking(|| resolved.into_changes());
+            task.await.map_err(|_| Error::internal("edit of an item was aborted"))??
+        } else {
+            resolved.into_changes()?
+        };
+        self.check_changes(&changes)?;
+        Ok(changes)
     }
 
     /// Checks all items that a reader can receive afterwards. Returns the places of the secrets.
@@ -949,7 +1047,9 @@ impl Publish {
         let oldest = oldest_kept_release(&snapshot.head, number, keep);
         let new_recipients = self.new_recipients().filter(|_| self.changes_recipients(snapshot));
         let recipients = new_recipients.map_or(snapshot.head.recipients.clone(), Recipients::fingerprint);
-        let mut head = Head { release: number, oldest, keep, rollout, recipients, ..snapshot.head.clone() };
+        let has_secrets = !self.secrets(snapshot).is_empty();
+        let mut head =
+            Head { release: number, oldest, keep, rollout, recipients, has_secrets, ..snapshot.head.clone() };
 
         let mut ops = Vec::new();
         match &mut head.rollout {

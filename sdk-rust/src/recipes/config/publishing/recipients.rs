@@ -9,7 +9,7 @@ use crate::recipes::config::formats::slots::Scalar;
 use crate::recipes::config::formats::tree::Items;
 use crate::recipes::config::namespace::{Config, RECIPIENTS};
 use crate::recipes::config::releases::history::Snapshot;
-use crate::recipes::config::secrets::cipher::Recipients;
+use crate::recipes::config::secrets::cipher::{Keyring, Recipients, is_ciphertext};
 
 impl Config {
     /// Sets the file with the private age keys that decrypt secrets; `FOLKMOOT_AGE_KEY_FILE` by default.
@@ -51,7 +51,23 @@ impl Config {
     /// [`FailedPrecondition`](crate::ErrorKind::FailedPrecondition) without recipients, or with others than expected.
     pub async fn encrypt(&self, text: &str) -> Result<String> {
         let recipients = self.trusted_recipients(&self.snapshot().await?, None)?;
-        recipients.encrypt(&Scalar::text(text)).map_err(|why| self.refusal(&why))
+        recipients.encrypt(&self.namespace, &Scalar::text(text)).map_err(|why| self.refusal(&why))
+    }
+
+    /// Like [`Config::encrypt`], for the value of a ciphertext that `source` stores. Needs the key file of `source`.
+    #[doc(hidden)]
+    pub async fn encrypt_copy(&self, source: &Config, ciphertext: String) -> Result<String> {
+        if !is_ciphertext(&ciphertext) {
+            return Err(source.refusal("value is not an encrypted secret, pass the path of a single one"));
+        }
+        let recipients = self.trusted_recipients(&self.snapshot().await?, None)?;
+
+        let owner = source.clone();
+        let decrypt = move |keyring: &Keyring| {
+            keyring.decrypt(&owner.namespace, &ciphertext).map_err(|why| owner.refusal(&why))
+        };
+        let value = source.keys.with_keyring(&source.client, decrypt).await?;
+        recipients.encrypt(&self.namespace, &value).map_err(|why| self.refusal(&why))
     }
 
     /// Returns the result of [`Config::items`] with its secrets in the clear. Their quotes and escapes may differ from
@@ -60,7 +76,7 @@ impl Config {
     /// # Errors
     /// [`InvalidConfig`](crate::ErrorKind::InvalidConfig) if the key file does not decrypt a secret.
     pub async fn decrypt(&self, items: Vec<(String, Bytes)>) -> Result<Vec<(String, Bytes)>> {
-        let (items, _) = self.keys.decrypt(&self.client, Items::from_iter(items)).await?;
+        let items = self.keys.decrypt(&self.client, &self.namespace, Items::from_iter(items)).await?;
         Ok(Vec::from_iter(items))
     }
 

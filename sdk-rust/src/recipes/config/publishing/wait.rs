@@ -10,6 +10,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::responses::{Responses, WaitProgress, names};
+use super::unused;
 use crate::backoff::Backoff;
 use crate::error::{Error, ErrorKind, Result};
 use crate::kv::{Compare, Delete, Is, KeyValue, Keys, Txn};
@@ -18,7 +19,7 @@ use crate::recipes::config::formats::limits::record_bytes;
 use crate::recipes::config::namespace::{Config, HEAD, READERS};
 use crate::recipes::config::releases::ledger::{self, Head, Rollout, Verdict};
 use crate::recipes::config::releases::readers::{ReaderState, ReaderStatus};
-use crate::recipes::config::releases::report::{BatchTerms, Phase, Report, Reports};
+use crate::recipes::config::releases::report::{BatchTerms, Phase, Report, Reports, Unused};
 use crate::recipes::config::releases::states::Track;
 use crate::recipes::config::releases::writer::LOOKUPS_AT_ONCE;
 use crate::recipes::config::rules::ReleaseState;
@@ -103,7 +104,8 @@ impl Wait {
         self.progress.subscribe()
     }
 
-    /// Waits, and returns the readers, with those that have ended after their confirmation.
+    /// Waits, and returns the readers, with those that have ended after their confirmation. Logs a warning if the
+    /// release changes a value for which no reader's model has a field.
     ///
     /// # Errors
     /// Each error names the readers. Only [`Wait::rollback_on_reject`] changes the namespace.
@@ -218,7 +220,28 @@ impl Wait {
         {
             tracing::debug!(%error, "release is left for its readers to mark as stable");
         }
+        if let Some(unused) = evidence.unused.as_ref().filter(|unused| !unused.is_empty()) {
+            Box::pin(self.warn_of_unused_changes(unused, evidence.release())).await;
+        }
         Ok(readers)
+    }
+
+    /// Only warns, because a value is often published before the code that reads it.
+    async fn warn_of_unused_changes(&self, unused: &Unused, release: Option<i64>) {
+        let show_secrets = true;
+        let changes = match self.config.diff(None, release, show_secrets).await {
+            Ok(changes) => changes,
+            Err(error) => {
+                return tracing::warn!(%error, "could not check whether readers use the changed values");
+            }
+        };
+
+        let paths = Vec::from_iter(unused::changed(unused, &changes));
+        if !paths.is_empty() {
+            tracing::warn!(
+                "no reader uses these changed values, check their names against the model unused={paths:?}"
+            );
+        }
     }
 
     /// Returns the state of the release, and the mod revision of its state key. A plain put has no `head`.
@@ -343,6 +366,8 @@ struct Evidence<'a> {
     batch: Duration,
     /// The reasons of readers that have not tried the release, because another one had rejected it.
     relayed: BTreeSet<String>,
+    /// The paths that no confirming reader uses; `None` before the first confirmation.
+    unused: Option<Unused>,
     /// Size of the received reports. A response outlasts its key, so the limit of the view does not bound them.
     bytes: usize,
     bytes_max: usize,
@@ -377,6 +402,7 @@ impl<'a> Evidence<'a> {
             responses: Responses::new(revision),
             batch: Duration::ZERO,
             relayed: BTreeSet::new(),
+            unused: None,
             bytes: 0,
             bytes_max: client.view_bytes_max()?,
         };
@@ -386,6 +412,13 @@ impl<'a> Evidence<'a> {
             evidence.responses.end(&kv.key);
         }
         Ok(evidence)
+    }
+
+    /// Returns the number of the awaited release; `None` for a plain put.
+    fn release(&self) -> Option<i64> {
+        let (head, _) = self.head.as_ref()?;
+        let staged = head.rollout.as_ref().map_or(0, |rollout| rollout.release);
+        Some(head.release.max(staged))
     }
 
     /// Returns whether the received reports exceed the memory limit, which ends the wait.
@@ -412,6 +445,10 @@ impl<'a> Evidence<'a> {
             self.batch = self.batch.max(batch);
             if report.phase == Phase::Stopped && reader.state == ReaderState::Rejected {
                 self.relayed.insert(reader.reason.clone());
+            }
+            if reader.state == ReaderState::Current {
+                let so_far = self.unused.as_ref().unwrap_or(&report.unused);
+                self.unused = Some(unused::intersection(so_far, &report.unused));
             }
             self.responses.put(kv, reader, report.check_kind());
         }

@@ -45,6 +45,9 @@ pub(crate) struct Head {
     /// Fingerprint of the recipients, which reveals a change of their key outside a release.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub recipients: Option<String>,
+    /// Whether the schema or a kept release marks a secret. Readers don't follow the schema, so they learn it here.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_secrets: bool,
 }
 
 /// The readers that receive the staged values.

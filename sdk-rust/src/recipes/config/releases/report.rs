@@ -14,10 +14,13 @@ use crate::selection::{Selection, Verdict};
 
 /// Longest restart that a report can state.
 pub(crate) const LIMIT_MAX: Duration = Duration::from_secs(3600);
-/// Publishers skip a larger report. The next two limits keep a reader below it, also with escapes.
+/// Publishers skip a larger report. The next limits keep a reader below it, also with escapes.
 pub(crate) const REPORT_BYTES_MAX: usize = 20 << 10;
 const IDENTITY_BYTES_MAX: usize = 4 << 10;
 pub(crate) const REJECTION_CHARS_MAX: usize = 2500;
+pub(crate) const UNUSED_NAMES_MAX: usize = 100;
+/// A report has either a rejection or unused paths, so they share their room.
+const UNUSED_BYTES_MAX: usize = 2 << 10;
 
 /// Selects the reports below a prefix of this length.
 #[derive(Debug)]
@@ -70,6 +73,31 @@ impl Identity {
     }
 }
 
+/// Dotted paths for which a model has no field. The list may be incomplete, so any other value counts as used.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Unused(Vec<String>);
+
+impl Unused {
+    /// Keeps the first paths that fit into a report.
+    pub fn new(paths: impl IntoIterator<Item = String>) -> Self {
+        let mut bytes = 0;
+        let fitting = paths.into_iter().take_while(|path| {
+            bytes += path.len();
+            bytes <= UNUSED_BYTES_MAX
+        });
+        Self(fitting.take(UNUSED_NAMES_MAX).collect())
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Returns a bounded number of paths, even if the report was forged.
+    pub fn paths(&self) -> impl Iterator<Item = &String> {
+        self.0.iter().take(UNUSED_NAMES_MAX)
+    }
+}
+
 /// Content of a key in `readers/`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Report {
@@ -81,6 +109,9 @@ pub(crate) struct Report {
     /// Revision of the newest configuration, once the reader has accepted or rejected it; else 0.
     pub revision: i64,
     pub rejection: Option<String>,
+    /// Empty unless the reader has accepted the newest configuration.
+    #[serde(default, skip_serializing_if = "Unused::is_empty")]
+    pub unused: Unused,
     #[serde(default)]
     pub phase: Phase,
     /// Has a meaning only in the phase [`Phase::Checking`].

@@ -1,7 +1,8 @@
 //! Keys, recipients and the ciphertext of one value. Only this module uses `age`.
 //!
-//! A ciphertext is the text `folkmoot-age:FINGERPRINT:BASE64`. Its last part is an ordinary age file. Such a file does
-//! not name its recipients, so the fingerprint states their list.
+//! A ciphertext is the text `folkmoot-age:FINGERPRINT:BASE64`. Its last part is an ordinary age file, which holds the
+//! [`namespace_line`] and then the value. The fingerprint lets a publisher without a key check the namespace and the
+//! recipients. Anyone can forge it, so each decryption checks the encrypted line.
 
 // The library prefers post-quantum keys, but `age-keygen` creates X25519 keys by default.
 #![allow(deprecated)]
@@ -17,14 +18,12 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
 use crate::error::{Error, Result};
-use crate::recipes::config::formats::slots::Scalar;
+use crate::recipes::config::formats::slots::{LITERAL_PREFIX, Scalar};
 use crate::recipes::config::hash::sha256_hex;
 
 /// The start of both kinds of ciphertext.
 const MARK: &str = "folkmoot-age";
 const TEXT_PREFIX: &str = "folkmoot-age:";
-/// Begins the ciphertext of a number or a boolean.
-const LITERAL_PREFIX: &str = "folkmoot-age-literal:";
 const FINGERPRINT_CHARS: usize = 16;
 
 /// A decryption tries each key with each recipient.
@@ -38,6 +37,17 @@ const HEADER_BYTES_MAX: usize = 32 << 10;
 const TAIL_BYTES_MIN: usize = 48 + 16 + 16;
 
 const DAMAGED: &str = "ciphertext of a secret is damaged, publish the secret again";
+const OTHER_NAMESPACE: &str =
+    "secret was encrypted for another namespace, read that one by its name, or use `config copy-secret`";
+
+/// Returns the line that precedes each encrypted value. A name has no slash, so no such line begins with another.
+fn namespace_line(namespace: &str) -> String {
+    format!("config/{namespace}/\n")
+}
+
+fn fingerprint_of(text: &str) -> String {
+    sha256_hex(text.as_bytes())[..FINGERPRINT_CHARS].to_owned()
+}
 
 /// Returns whether an item may contain a ciphertext, without parsing it.
 pub(crate) fn may_have_ciphertext(item: &[u8]) -> bool {
@@ -132,14 +142,21 @@ impl Recipients {
 
     /// Returns the start of the SHA-256 hash of the stored form.
     pub fn fingerprint(&self) -> Option<String> {
-        Some(sha256_hex(self.encode()?.as_bytes())[..FINGERPRINT_CHARS].to_owned())
+        Some(fingerprint_of(&self.encode()?))
     }
 
-    /// Returns a new ciphertext. It differs with each call.
-    pub fn encrypt(&self, value: &Scalar) -> Result<String, String> {
-        let fingerprint = self.fingerprint().ok_or("namespace has no recipients, set them first")?;
+    /// Returns the fingerprint that ciphertexts for these recipients have in a namespace.
+    pub fn fingerprint_in(&self, namespace: &str) -> Option<String> {
+        Some(fingerprint_of(&(namespace_line(namespace) + &self.encode()?)))
+    }
+
+    /// Returns a new ciphertext, which is valid only in `namespace`. It differs with each call.
+    pub fn encrypt(&self, namespace: &str, value: &Scalar) -> Result<String, String> {
+        let fingerprint =
+            self.fingerprint_in(namespace).ok_or("namespace has no recipients, set them first")?;
+        let plaintext = namespace_line(namespace) + &value.text;
         let file =
-            self.age_file(value.text.as_bytes()).map_err(|error| format!("encryption failed: {error}"))?;
+            self.age_file(plaintext.as_bytes()).map_err(|error| format!("encryption failed: {error}"))?;
         let prefix = if value.is_literal { LITERAL_PREFIX } else { TEXT_PREFIX };
         Ok(format!("{prefix}{fingerprint}:{}", STANDARD.encode(file)))
     }
@@ -218,15 +235,16 @@ impl Keyring {
         self.keys.as_ref().map(drop).map_err(String::clone)
     }
 
-    /// Fails if a ciphertext is damaged. Without its key, only the header can be checked.
-    pub fn check_intact(&self, ciphertext: &str) -> Result<(), String> {
-        match self.decrypt(ciphertext) {
-            Err(why) if why == DAMAGED => Err(why),
+    /// Fails if a ciphertext is damaged or belongs to another namespace. Without its key, only the header is checked.
+    pub fn check_intact(&self, namespace: &str, ciphertext: &str) -> Result<(), String> {
+        match self.decrypt(namespace, ciphertext) {
+            Err(why) if why == DAMAGED || why == OTHER_NAMESPACE => Err(why),
             _ => Ok(()),
         }
     }
 
-    pub fn decrypt(&self, ciphertext: &str) -> Result<Scalar, String> {
+    /// Returns the value of a ciphertext that is stored in `namespace`. Fails if it was made for another one (CF-24).
+    pub fn decrypt(&self, namespace: &str, ciphertext: &str) -> Result<Scalar, String> {
         let Ciphertext { file, is_literal, .. } = Ciphertext::parse(ciphertext)?;
         let keys = self.keys.as_ref().map_err(String::clone)?;
         let reader = file.decrypt(keys.iter().map(|key| &**key as _)).map_err(|error| match error {
@@ -236,7 +254,9 @@ impl Keyring {
             _ => DAMAGED,
         })?;
 
-        let value = Scalar { text: io::read_to_string(reader).map_err(|_| DAMAGED)?, is_literal };
+        let plaintext = io::read_to_string(reader).map_err(|_| DAMAGED)?;
+        let text = plaintext.strip_prefix(&namespace_line(namespace)).ok_or(OTHER_NAMESPACE)?;
+        let value = Scalar { text: text.to_owned(), is_literal };
         if value.is_writable() { Ok(value) } else { Err(DAMAGED.to_owned()) }
     }
 }
@@ -274,13 +294,29 @@ mod tests {
         for is_post_quantum in [false, true] {
             let pairs: Vec<_> = (0..RECIPIENTS_MAX).map(|_| pair(is_post_quantum)).collect();
             let recipients = Recipients::parse(pairs.iter().map(|(_, public)| public)).unwrap();
-            let ciphertext = recipients.encrypt(&Scalar::text("hunter2")).unwrap();
+            let ciphertext = recipients.encrypt("shop", &Scalar::text("hunter2")).unwrap();
 
             for (keyring, _) in &pairs {
-                assert_eq!(keyring.decrypt(&ciphertext).unwrap().text, "hunter2");
+                assert_eq!(keyring.decrypt("shop", &ciphertext).unwrap().text, "hunter2");
             }
             let (stranger, _) = pair(is_post_quantum);
-            assert!(stranger.decrypt(&ciphertext).is_err_and(|why| why.contains("other keys")));
+            assert!(stranger.decrypt("shop", &ciphertext).is_err_and(|why| why.contains("other keys")));
+        }
+    }
+
+    #[test]
+    fn cf_24_a_ciphertext_decrypts_only_in_its_own_namespace() {
+        let (keyring, public) = pair(false);
+        let recipients = Recipients::parse([public]).unwrap();
+        let names = ["pay", "Pay", "pa", "pay2", "pay ", "pay\n", "pay\nweb", "web"];
+        let value = Scalar::text(namespace_line("web"));
+
+        for own in names {
+            let ciphertext = recipients.encrypt(own, &value).unwrap();
+            for other in names.into_iter().chain(["pay/", "config/pay/items/"]) {
+                let expected = if other == own { Ok(value.clone()) } else { Err(OTHER_NAMESPACE.to_owned()) };
+                assert!(keyring.decrypt(other, &ciphertext) == expected, "{own:?} in {other:?}");
+            }
         }
     }
 
@@ -288,13 +324,13 @@ mod tests {
     fn a_cut_ciphertext_and_a_literal_with_syntax_are_damaged() {
         let (keyring, public) = pair(false);
         let recipients = Recipients::parse([public]).unwrap();
-        let ciphertext = recipients.encrypt(&Scalar::text("1, \"admin\": true")).unwrap();
+        let ciphertext = recipients.encrypt("shop", &Scalar::text("1, \"admin\": true")).unwrap();
 
         for length in 0..ciphertext.len() {
-            assert!(keyring.decrypt(&ciphertext[..length]).is_err_and(|why| why == DAMAGED));
+            assert!(keyring.decrypt("shop", &ciphertext[..length]).is_err_and(|why| why == DAMAGED));
         }
         let as_literal = ciphertext.replace(TEXT_PREFIX, LITERAL_PREFIX);
-        assert!(keyring.decrypt(&as_literal).is_err_and(|why| why == DAMAGED));
+        assert!(keyring.decrypt("shop", &as_literal).is_err_and(|why| why == DAMAGED));
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Encrypts and decrypts the secrets within items (CF-24). Sends no request.
 //!
-//! The rule of a namespace with recipients: each secret that a release stores is a ciphertext for exactly those
-//! recipients. [`violations`] is the only test of it.
+//! The rule of a namespace with recipients: each secret that a release stores is a ciphertext for that namespace
+//! and exactly those recipients. [`violations`] is the only test of it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -46,14 +46,15 @@ pub(crate) fn ciphertexts(path: &str, value: Option<&[u8]>) -> BTreeMap<Place, S
     leaves.into_iter().map(|leaf| (leaf.place, leaf.text)).collect()
 }
 
-/// Returns the secrets of each item that are not ciphertexts for `recipients`. Fails for one that no encryption
-/// would reach.
+/// Returns the secrets of each item that are not ciphertexts for `namespace` and `recipients`. Fails for one that no
+/// encryption would reach.
 pub(crate) fn violations(
+    namespace: &str,
     items: &Items,
     secrets: &Secrets,
     recipients: &Recipients,
 ) -> Result<BTreeMap<String, Vec<Leaf>>> {
-    let fingerprint = recipients.fingerprint();
+    let fingerprint = recipients.fingerprint_in(namespace);
     let obeys = |leaf: &Leaf| {
         if !is_ciphertext(&leaf.text) {
             return recipients.is_empty();
@@ -80,6 +81,7 @@ pub(crate) fn violations(
 
 /// The encryption of one release.
 pub(crate) struct Encryption<'a> {
+    pub namespace: &'a str,
     /// The recipients after the release.
     pub recipients: &'a Recipients,
     /// Whether this release changes them.
@@ -94,7 +96,7 @@ pub(crate) struct Encryption<'a> {
 impl Encryption<'_> {
     /// Returns `items` without [`violations`].
     pub fn apply(&self, mut items: Items, secrets: &Secrets) -> Result<Items> {
-        let violations = violations(&items, secrets, self.recipients)?;
+        let violations = violations(self.namespace, &items, secrets, self.recipients)?;
         for (path, value) in items.iter().filter(|(path, value)| self.stored.get(*path) != Some(*value)) {
             self.check_supplied(path, value).map_err(|why| refuse(&why, path))?;
         }
@@ -128,7 +130,7 @@ impl Encryption<'_> {
         }
 
         for leaf in encrypted_leaves(path, value) {
-            self.keyring.check_intact(&leaf.text).map_err(|why| leaf.error(&why))?;
+            self.keyring.check_intact(self.namespace, &leaf.text).map_err(|why| leaf.error(&why))?;
         }
         Ok(())
     }
@@ -154,12 +156,12 @@ impl Encryption<'_> {
         {
             self.keyring.check()?;
             let fingerprint = Ciphertext::parse(stored).ok().map(|parsed| parsed.fingerprint.to_owned());
-            let is_current = fingerprint == self.recipients.fingerprint();
-            if is_current && self.keyring.decrypt(stored).is_ok_and(|old| old == value) {
+            let is_current = fingerprint == self.recipients.fingerprint_in(self.namespace);
+            if is_current && self.keyring.decrypt(self.namespace, stored).is_ok_and(|old| old == value) {
                 return Ok(Scalar::text(stored));
             }
         }
-        self.recipients.encrypt(&value).map(Scalar::text)
+        self.recipients.encrypt(self.namespace, &value).map(Scalar::text)
     }
 
     /// Decrypts a ciphertext for other recipients, unless that would expose it without the publisher's request.
@@ -168,21 +170,20 @@ impl Encryption<'_> {
         if !self.sets_recipients && self.recipients.is_empty() {
             return Err("secret is encrypted, but the namespace has no recipients; set them first".to_owned());
         }
-        // A plain put may have copied it from a namespace that its author must not read.
+        // Only a plain put can have stored it, and an unrelated publication must not pass it on to other keys.
         if !self.sets_recipients && stored.is_some_and(|stored| stored == ciphertext) {
-            return Err(
-                "stored secret is encrypted to other recipients than the namespace names; check the \
+            return Err("stored secret is encrypted for another namespace or other recipients; check the \
                         recipients, and publish the secret again"
-                    .to_owned(),
-            );
+                .to_owned());
         }
 
         let advice = if self.sets_recipients {
             "recipients of a secret change, which needs a key"
         } else {
-            "ciphertext is for other recipients, so it needs a key, or a new one from `config encrypt` in its place"
+            "ciphertext is for another namespace, or is for other recipients and needs a key; replace it with \
+             `config copy-secret` or `config encrypt`"
         };
-        self.keyring.decrypt(ciphertext).map_err(|why| format!("{advice}: {why}"))
+        self.keyring.decrypt(self.namespace, ciphertext).map_err(|why| format!("{advice}: {why}"))
     }
 }
 
@@ -282,9 +283,9 @@ pub(crate) fn masked(
     mask(&leaves)
 }
 
-/// Replaces each ciphertext in the items of a namespace by its value, and returns those values.
-pub(crate) fn decrypt(items: &mut Items, keyring: &Keyring) -> Result<Vec<String>> {
-    let mut secrets = Vec::new();
+/// Replaces each ciphertext in the items of a namespace by its value.
+pub(crate) fn decrypt(namespace: &str, mut items: Items, keyring: &Keyring) -> Result<Items> {
+    let mut count = 0;
     for (path, value) in items.iter_mut().filter(|(_, value)| may_have_ciphertext(value)) {
         // The parser reports an invalid item afterwards.
         let Some(item) = ItemText::new(path, value) else { continue };
@@ -293,16 +294,16 @@ pub(crate) fn decrypt(items: &mut Items, keyring: &Keyring) -> Result<Vec<String
         let mut replacements = Replacements::new();
         for (index, slot) in item.slots.iter().enumerate().filter(|(_, slot)| is_ciphertext(&slot.value.text))
         {
-            check_count(secrets.len() + 1).map_err(refuse)?;
-            let secret = keyring.decrypt(&slot.value.text).map_err(refuse)?;
-            secrets.push(secret.text.clone());
+            count += 1;
+            check_count(count).map_err(refuse)?;
+            let secret = keyring.decrypt(namespace, &slot.value.text).map_err(refuse)?;
             replacements.insert(index, secret);
         }
         if !replacements.is_empty() {
             *value = item.replace(&replacements).map_err(refuse)?;
         }
     }
-    Ok(secrets)
+    Ok(items)
 }
 
 /// Decrypts an item, and then encrypts and decrypts all its values below `secret`, for tests and the fuzzer. Returns the
@@ -321,15 +322,21 @@ pub fn check_round_trip(
     let recipients = &Recipients::parse([recipient])?;
     let keyring = &Keyring::load(Some(&key_file.to_owned()));
 
-    let mut clear = Items::from([(path.to_owned(), Bytes::copy_from_slice(value))]);
-    decrypt(&mut clear, keyring)?;
-    let encryption =
-        Encryption { recipients, sets_recipients: false, keyring, may_encrypt: true, stored: &Items::new() };
+    let namespace = "shop";
+    let supplied = Items::from([(path.to_owned(), Bytes::copy_from_slice(value))]);
+    let clear = decrypt(namespace, supplied, keyring)?;
+    let encryption = Encryption {
+        namespace,
+        recipients,
+        sets_recipients: false,
+        keyring,
+        may_encrypt: true,
+        stored: &Items::new(),
+    };
     let encrypted = encryption.apply(clear.clone(), &secrets)?;
-    assert!(violations(&encrypted, &secrets, recipients)?.is_empty(), "a secret is in the clear");
+    assert!(violations(namespace, &encrypted, &secrets, recipients)?.is_empty(), "a secret is in the clear");
 
-    let mut decrypted = encrypted.clone();
-    decrypt(&mut decrypted, keyring).expect("the key is that of the recipient");
+    let decrypted = decrypt(namespace, encrypted.clone(), keyring).expect("the key is that of the recipient");
     assert!(slots::means_the_same(path, &clear[path], &decrypted[path]), "the meaning has changed");
     Ok(encrypted[path].clone())
 }

@@ -59,15 +59,12 @@ impl KeyOptions {
         task.await.map_err(|_| Error::internal("work on encrypted secrets was aborted"))?
     }
 
-    /// Returns the items of a namespace with their secrets in the clear, and those secrets.
-    pub async fn decrypt(&self, client: &Client, mut items: Items) -> Result<(Items, Vec<String>)> {
+    /// Returns the items of a namespace with their secrets in the clear.
+    pub async fn decrypt(&self, client: &Client, namespace: &str, items: Items) -> Result<Items> {
         if self.is_ciphertext_only || !encryption::has_ciphertext(&items) {
-            return Ok((items, Vec::new()));
+            return Ok(items);
         }
-        self.with_keyring(client, |keyring| {
-            let secrets = encryption::decrypt(&mut items, keyring)?;
-            Ok((items, secrets))
-        })
-        .await
+        let namespace = namespace.to_owned();
+        self.with_keyring(client, move |keyring| encryption::decrypt(&namespace, items, keyring)).await
     }
 }

@@ -13,6 +13,7 @@ use super::schema::{self, Walk};
 use super::spellings::Spellings;
 use crate::error::{Error, ErrorKind, Result};
 use crate::recipes::config::formats::item::{self, Reading};
+use crate::recipes::config::formats::paths::Found;
 use crate::recipes::config::formats::tree::Changes;
 use crate::recipes::config::formats::{pointers, slots, spring, yaml};
 
@@ -138,7 +139,7 @@ impl Placed {
     }
 
     /// Returns the ciphertexts, and the single values at or below the `secrets`. Nulls and empty texts hide nothing.
-    fn leaves(&self, secrets: &BTreeSet<String>) -> Vec<Leaf> {
+    pub fn leaves(&self, secrets: &BTreeSet<String>) -> Vec<Leaf> {
         let mut pending = Vec::new();
         for (document, tree) in self.trees.iter().enumerate() {
             pending.push((Place { document, pointer: String::new() }, tree, Surroundings::default()));
@@ -336,6 +337,16 @@ impl Secrets {
         !found.is_empty()
     }
 
+    /// Returns whether an item or a value may contain a secret. The other values in a secret's item are not hidden.
+    pub fn hides(&self, found: &Found) -> bool {
+        let Found { item, value, stored, pointer } = found;
+        let Some(pointer) = pointer else { return self.hide_item(item, stored).is_some() };
+        let Ok(leaves) = self.leaves(item, stored) else { return true };
+
+        let may_be_alias = is_yaml(item) && stored.contains(&b'&');
+        leaves.iter().any(|leaf| leaf.place.pointer == *pointer || (may_be_alias && *value == leaf.text))
+    }
+
     /// Returns the text to show in place of an item; `None` if it has no secret. A document is shown as JSON.
     pub fn hide_item(&self, path: &str, value: &[u8]) -> Option<String> {
         if self.is_empty() {
@@ -401,6 +412,12 @@ impl Secrets {
             }
         }
         has_secret.then(|| item.text())
+    }
+
+    /// Returns whether an item or a value may have to be decrypted.
+    #[doc(hidden)]
+    pub fn needs_key(found: &Found) -> bool {
+        super::cipher::may_have_ciphertext(&found.value)
     }
 
     /// Returns whether an item has an encrypted value.

@@ -4,7 +4,7 @@ pub(super) mod cipher;
 pub(super) mod encryption;
 pub(super) mod keys;
 pub(super) mod masking;
-pub(super) mod redact;
+pub(super) mod misplaced;
 mod rewrite;
 pub(super) mod schema;
 mod spellings;

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::masking::{Leaf, Placed};
 use crate::recipes::config::formats::slots::{
-    ItemText, NOT_REPLACEABLE, Replacements, Scalar, means_the_same,
+    ItemText, NOT_REPLACEABLE, Replacements, Scalar, means_the_same, number_in,
 };
 
 /// Replaces the `leaves` of an item by the results of `convert`.
@@ -38,17 +38,12 @@ pub(crate) fn rewrite(
 }
 
 /// Returns the index of the slot of each leaf. YAML's aliases let several leaves share one.
-///
-/// Only the parsers decide where a value lies in the tree. So each candidate is replaced by its index, and the item
-/// is parsed again.
 fn locate(item: &ItemText<'_>, leaves: &[Leaf]) -> Option<Vec<usize>> {
     let texts: BTreeSet<_> = leaves.iter().map(|leaf| &leaf.text).collect();
-    let candidates = item.slots.iter().enumerate().filter(|(_, slot)| texts.contains(&slot.value.text));
-    let numbered = candidates.map(|(index, _)| (index, Scalar::text(format!("slot{index}")))).collect();
-    let probe = Placed::new(item.path, &item.replace(&numbered).ok()?)?;
+    let probe = Placed::new(item.path, &item.numbered(|value| texts.contains(&value.text))?)?;
 
     let index_of = |leaf: &Leaf| {
-        let index: usize = probe.at(&leaf.place)?.as_str()?.strip_prefix("slot")?.parse().ok()?;
+        let index = number_in(probe.at(&leaf.place)?)?;
         (item.slots.get(index)?.value.text == leaf.text).then_some(index)
     };
     leaves.iter().map(index_of).collect()

@@ -14,6 +14,7 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::recipes::config::formats::item::Reading;
 use crate::recipes::config::formats::limits::expanded_bytes;
 use crate::recipes::config::formats::pointers;
+use crate::recipes::config::formats::scalars::{OCTAL_ADVICE, is_ambiguous_octal};
 use crate::recipes::config::formats::tree::{self, Items, Parsed};
 
 const SCHEMA_BYTES_MAX: usize = 256 << 10;
@@ -215,6 +216,12 @@ fn describe(error: &ValidationError<'_>) -> String {
         Kind::BacktrackLimitExceeded { .. } => "pattern takes too long to evaluate".to_owned(),
         _ => error.masked().to_string().chars().take(FAULT_CHARS_MAX).collect(),
     };
+
+    let may_need_number =
+        matches!(error.kind(), Kind::Type { .. } | Kind::Constant { .. } | Kind::Enum { .. });
+    if may_need_number && error.instance().as_str().is_some_and(is_ambiguous_octal) {
+        return format!("{fault}; {OCTAL_ADVICE} path={:?}", path_of(error));
+    }
     format!("{fault} path={:?}", path_of(error))
 }
 
@@ -432,6 +439,26 @@ mod tests {
         let text = fault(&schema, &[("db/share", "77.50"), ("v", "hunter2")]);
         assert!(text.contains(r#"maximum of 1 path="db/share""#) && text.contains(r#"path="v""#), "{text}");
         assert!(!text.contains("77") && !text.contains("hunter2"), "{text}");
+    }
+
+    #[test]
+    fn cf_11_a_number_is_refused_if_octal_and_decimal_differ() {
+        for number in 0..0o100 {
+            let padded = format!("0{number:o}");
+            let is_ambiguous = padded.parse() != Ok(number);
+            let as_number = json!({ "properties": { "k": { "const": number } } });
+            let as_text = json!({ "properties": { "k": { "const": padded } } });
+
+            for (path, key) in [("k", ""), ("_.yaml", "k: "), ("_.properties", "k="), ("_.env", "k=")] {
+                let check = |schema, text: &str| fault(schema, &[(path, &format!("{key}{text}"))]);
+                assert_eq!(check(&as_text, &padded), "");
+                assert_eq!(check(&as_number, &format!("{number:#o}")), "");
+
+                let refusal = check(&as_number, &padded);
+                assert_eq!(refusal.is_empty(), !is_ambiguous, "{path} {padded}");
+                assert_eq!(refusal.contains("0o400"), is_ambiguous, "{refusal}");
+            }
+        }
     }
 
     #[test]

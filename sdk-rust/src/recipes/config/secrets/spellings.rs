@@ -12,10 +12,10 @@ use crate::error::Result;
 use crate::recipes::config::formats::{pointers, spring};
 
 /// A longer key is secret only in the spelling of the schema.
-const KEY_BYTES_MAX: usize = 256;
+pub(super) const KEY_BYTES_MAX: usize = 256;
 
 /// Returns the form in which all spellings of a key are equal.
-fn letters(key: &str) -> String {
+pub(super) fn letters(key: &str) -> String {
     key.chars().filter(|next| next.is_alphanumeric()).flat_map(char::to_lowercase).collect()
 }
 

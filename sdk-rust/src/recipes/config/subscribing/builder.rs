@@ -21,7 +21,6 @@ use crate::recipes::config::formats::tree::Selection;
 use crate::recipes::config::namespace::{Config, check_namespace, is_plain};
 use crate::recipes::config::releases::report::Identity;
 use crate::recipes::config::secrets::keys::KeyOptions;
-use crate::recipes::config::secrets::redact::SeenValues;
 use crate::runtime;
 use crate::transport::endpoint::ConfiguredEndpoint;
 
@@ -120,6 +119,7 @@ pub struct ConfigBuilder<T> {
     restart: Option<RollingRestart>,
     is_once: bool,
     begins_with_cache: bool,
+    has_public_reasons: bool,
     /// A label that was given two values.
     ambiguous_label: Option<String>,
     notice: fn(&str),
@@ -154,6 +154,7 @@ impl Config {
             restart: None,
             is_once: false,
             begins_with_cache: false,
+            has_public_reasons: false,
             ambiguous_label: None,
             notice: |text| tracing::warn!("{text}"),
         }
@@ -200,15 +201,15 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigBuilder<T> {
         self,
         check: impl Fn(Option<&T>, &T) -> Result<(), E> + Send + Sync + 'static,
     ) -> Self {
-        self.check(move |old, new| check(old, new).map_err(Refusal::rejected))
+        self.check(move |old, new| check(old, new).map(|()| Vec::new()).map_err(Refusal::rejected))
     }
 
     /// Like [`validate`](Self::validate), but the callback can also report that the configuration does not fit the
-    /// type.
+    /// type. It returns the dotted paths for which the type has no field.
     #[doc(hidden)]
     pub fn check(
         mut self,
-        check: impl Fn(Option<&T>, &T) -> Result<(), Refusal> + Send + Sync + 'static,
+        check: impl Fn(Option<&T>, &T) -> Result<Vec<String>, Refusal> + Send + Sync + 'static,
     ) -> Self {
         let check = Arc::new(check);
         self.validate = Some(Arc::new(move |old, new| {
@@ -230,7 +231,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigBuilder<T> {
     {
         self.validate = Some(Arc::new(move |old, new| {
             let checking = check(old, new);
-            tokio::spawn(async move { checking.await.map_err(Refusal::rejected) })
+            tokio::spawn(async move { checking.await.map(|()| Vec::new()).map_err(Refusal::rejected) })
         }));
         self
     }
@@ -324,6 +325,14 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigBuilder<T> {
         self
     }
 
+    /// Declares that no rejection repeats a value, so that publishers see it in spite of secrets. Used by the CLI, which
+    /// writes these texts itself.
+    #[doc(hidden)]
+    pub fn public_reasons(mut self) -> Self {
+        self.has_public_reasons = true;
+        self
+    }
+
     /// Delivers only the first configuration. The reader does not report, and gets no second try.
     pub fn once(mut self) -> Self {
         self.is_once = true;
@@ -359,7 +368,6 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigBuilder<T> {
 
         let last = current.clone();
         // A forked child calls this to follow the store again, from the parent's last configuration.
-        let seen_values = task.seen_values.clone();
         let restart = Box::new(move || {
             let start = task.resume(last.load_full());
             let (follower, _) = Delivery::spawn(task.clone(), start, last.clone())?;
@@ -372,7 +380,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigBuilder<T> {
         let _ = runtime::within(&handle, first_report).await;
 
         let follower = ArcSwap::from_pointee(follower);
-        Ok(ConfigWatch::new(Shared { current, follower, seen_values, restart }))
+        Ok(ConfigWatch::new(Shared { current, follower, restart }))
     }
 
     /// Checks the options, and completes them with their defaults.
@@ -428,7 +436,8 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigBuilder<T> {
         Ok(ConfigTask {
             identity,
             keys,
-            seen_values: SeenValues::default(),
+            has_seen_secrets: Arc::default(),
+            has_public_reasons: self.has_public_reasons,
             confirms_manually: self.confirms_manually,
             restart,
             is_once: self.is_once,

@@ -17,10 +17,11 @@ use tokio::sync::{mpsc, oneshot, watch};
 use super::builder::{Rejection, Source};
 use super::feed::{Feed, Received, Update};
 use super::reader::{Follower, Loaded, State};
+use super::reason::Reason;
 use super::reporter::Progress;
 use super::start::{First, Start};
 use super::task::{Candidate, ConfigTask, Earlier};
-use crate::error::{Error, Result};
+use crate::error::{Error, ErrorKind, Result};
 use crate::metrics::meters::ReleaseMeter;
 use crate::recipes::config::releases::ledger;
 use crate::recipes::config::releases::report::{CheckKind, Phase};
@@ -56,12 +57,12 @@ enum Condition {
     Working,
     Failing(Failure),
     /// It has exited during its first health check period, for this reason.
-    Exited(String),
+    Exited(Reason),
 }
 
 #[derive(Clone, PartialEq)]
 struct Failure {
-    reason: String,
+    reason: Reason,
     /// Whether the program has worked until the newest configuration, which is therefore the likely cause.
     blames_release: bool,
 }
@@ -91,7 +92,7 @@ pub(super) struct Delivery<T> {
     /// The store's content; `None` before its first response.
     newest: Option<Received>,
     /// The configuration from `newest`, or the reason why it is invalid.
-    target: Option<Result<Candidate<T>, String>>,
+    target: Option<Result<Candidate<T>, Reason>>,
     attempt: Attempt,
     is_too_large: bool,
     /// Digest of the key file before the last attempt to decrypt.
@@ -219,13 +220,16 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
         }
     }
 
-    /// Removes decrypted secrets from a program's reason, which goes to the store.
-    fn without_secrets(&self, reason: String) -> String {
-        self.task.seen_values.redact_secrets(reason)
+    /// Wraps the application's error about the delivered configuration.
+    fn reason_from(&self, text: String) -> Reason {
+        let error = Error::new(ErrorKind::Rejected, text);
+        Reason::of_application("configuration could not be applied", error, &self.delivered.loaded.tree)
     }
 
     /// Makes the store's new content the target, announces it if it is invalid, and delivers it if it is due.
     async fn receive(&mut self, received: Received) {
+        self.task.has_seen_secrets.fetch_or(received.may_have_secrets, Ordering::Relaxed);
+
         let has_same_items = self.newest.as_ref().is_some_and(|newest| newest.layers == received.layers);
         let has_same_version = self.newest.as_ref().is_some_and(|newest| newest.version == received.version);
 
@@ -262,18 +266,18 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
         match &target {
             Ok(_) => _ = self.state.send_if_modified(|state| state.rejected.take().is_some()),
             Err(_) if is_announced => {}
-            Err(error) => self.announce_rejection(received.revision(), error.clone()),
+            Err(reason) => self.announce_rejection(received.revision(), reason.for_process()),
         }
 
         let is_stale = received.is_stale;
-        self.target = Some(target.map_err(|error| error.message().to_owned()));
+        self.target = Some(target);
         self.newest = Some(received);
         self.advance(Slot::NotGranted);
         self.announce_stale(is_stale);
     }
 
     /// Builds the configuration from `received`. The validator receives the last good one as the previous one.
-    async fn validate(&self, received: &Received) -> Result<Candidate<T>> {
+    async fn validate(&self, received: &Received) -> Result<Candidate<T>, Reason> {
         let last_good = self.accepted.as_ref().unwrap_or(&self.delivered);
         // A release for other readers, or the return to the running one, needs no validation.
         for known in [&self.delivered.loaded, &last_good.loaded] {
@@ -364,7 +368,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
         let mut is_replaced = false;
         match request {
             Request::Retry => self.take_back_rejection(),
-            Request::Abandon(value, reason) => self.abandon(&value, self.without_secrets(reason)),
+            Request::Abandon(value, reason) => self.abandon(&value, self.reason_from(reason)),
             // Without manual confirmation, the delivery has already accepted it.
             Request::Confirm(..) if !self.task.confirms_manually => {}
             // The outcome is about an earlier delivery, which has already been replaced.
@@ -372,7 +376,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
                 is_replaced = outcome.is_err();
             }
             Request::Confirm(_, Ok(())) => self.accept(),
-            Request::Confirm(_, Err(reason)) => is_replaced = self.fail(self.without_secrets(reason)).await,
+            Request::Confirm(_, Err(reason)) => is_replaced = self.fail(self.reason_from(reason)).await,
         }
 
         self.advance(Slot::NotGranted);
@@ -408,7 +412,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
     }
 
     /// Records an exit with `value`, unless that is known to work.
-    fn abandon(&mut self, value: &Arc<T>, reason: String) {
+    fn abandon(&mut self, value: &Arc<T>, reason: Reason) {
         let is_delivered = Arc::ptr_eq(value, &self.delivered.loaded.value);
         let is_first_try = matches!(self.condition, Condition::Checking { is_routine: false, .. });
         if is_delivered && is_first_try && self.has_target_values(&self.delivered) {
@@ -417,7 +421,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
     }
 
     /// Handles a failure of the delivered configuration. Returns whether another one replaces it.
-    async fn fail(&mut self, reason: String) -> bool {
+    async fn fail(&mut self, reason: Reason) -> bool {
         let is_target = self.has_target_values(&self.delivered);
         if let Condition::Checking { was_failing, .. } = self.condition
             && let Some(replacement) = self.replacement().await
@@ -465,7 +469,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
     }
 
     /// Returns the program's own result with the newest configuration: what it proves, and the reason for a rejection.
-    fn response(&self) -> (Option<Outcome>, Option<String>) {
+    fn response(&self) -> (Option<Outcome>, Option<&Reason>) {
         let has_worked = self.accepted.is_some();
         let (outcome, is_evidence, reason) = match (&self.target, &self.attempt, &self.condition) {
             (Some(Err(reason)), ..) => (Outcome::Rejected, has_worked, reason),
@@ -481,7 +485,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
             // This process gets no second try, so the next one must begin with the earlier values.
             (.., Condition::Exited(reason)) => (Outcome::Rejected, !self.earlier.is_empty(), reason),
         };
-        (is_evidence.then_some(outcome), Some(reason.clone()))
+        (is_evidence.then_some(outcome), Some(reason))
     }
 
     fn check_kind(&self) -> CheckKind {
@@ -506,7 +510,11 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
     /// Passes the reader's state to the reporter, if it has changed. There is none before the store has responded.
     fn report(&self) {
         let Some(newest) = &self.newest else { return };
-        let (outcome, mut rejection) = self.response();
+        let (outcome, reason) = self.response();
+
+        // Each reason that reaches the store passes here, whether it ends up in a report or in a release's state.
+        let may_leak = self.task.has_seen_secrets.load(Ordering::Relaxed) && !self.task.has_public_reasons;
+        let mut rejection = reason.map(|reason| reason.for_store(may_leak));
 
         let phase = if self.is_checking() {
             Phase::Checking
@@ -532,6 +540,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
                 outcome,
                 rejection,
                 phase,
+                unused: self.delivered.loaded.unused.clone(),
                 check: self.check_kind(),
                 ticket: self.ticket,
                 is_withdrawn: progress.is_withdrawn,

@@ -32,6 +32,8 @@ pub(super) struct Received {
     pub version: String,
     pub statuses: Statuses,
     pub is_stale: bool,
+    /// Whether any namespace [may have secrets](layer::may_have_secrets).
+    pub may_have_secrets: bool,
 }
 
 impl Received {
@@ -119,6 +121,7 @@ impl Feed {
             received.statuses.0.extend(status.filter(|_| self.identity.is_some()));
             received.revisions.push(view.revision());
             received.is_stale |= view.is_stale();
+            received.may_have_secrets |= layer::may_have_secrets(namespace, view);
         }
 
         received.version = ledger::digest(&ledger::encode(&writes));

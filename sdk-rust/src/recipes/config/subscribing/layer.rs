@@ -75,6 +75,18 @@ pub(super) fn read(namespace: &str, view: &PrefixView, identity: Option<&Identit
     Layer { items, status: Some(status), retries: head.retries }
 }
 
+/// Returns whether the namespace's schema marks a secret, or the reader cannot tell because the head is unreadable.
+pub(super) fn may_have_secrets(namespace: &str, view: &PrefixView) -> bool {
+    if is_plain(namespace) {
+        // Such a prefix can cover the items of a namespace.
+        return namespace.starts_with("config/");
+    }
+    match view.get(key_of(namespace, HEAD).as_bytes()) {
+        Some(kv) => ledger::decode::<Head>(kv).ok().is_none_or(|head| head.has_secrets),
+        None => *view.keys() != live_keys(namespace),
+    }
+}
+
 /// Returns the path of each item from [`read`], and the revision that has written its value.
 pub(super) fn writes(namespace: &str, view: &PrefixView, items: &Items) -> Vec<(String, Option<i64>)> {
     let prefix = items_prefix(namespace);

@@ -9,6 +9,7 @@ mod feed;
 mod layer;
 pub(super) mod model;
 pub(super) mod reader;
+mod reason;
 mod recorder;
 mod reporter;
 mod start;

@@ -1,5 +1,6 @@
 //! Converts the tree of a configuration to the caller's type, and runs the caller's validator.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,16 +10,18 @@ use tokio::task::JoinHandle;
 
 use super::reader::Loaded;
 use crate::error::{Error, ErrorKind, Result};
+use crate::recipes::config::formats::scalars::{OCTAL_ADVICE, is_ambiguous_octal};
 use crate::recipes::config::formats::tree;
-use crate::recipes::config::secrets::redact::SeenValues;
+use crate::recipes::config::releases::report::{UNUSED_NAMES_MAX, Unused};
 
 const VALIDATE_MAX: Duration = Duration::from_secs(5);
 /// Time for trying other readings. Each attempt may mend a single value, and converts all of them.
 const READINGS_TIME_MAX: Duration = Duration::from_secs(10);
-const UNUSED_NAMES_MAX: usize = 100;
 /// Most lines of a refusal that an error repeats.
-const FAULTS_MAX: usize = 10;
-const PATH_MARK: &str = " path=\"";
+pub(super) const FAULTS_MAX: usize = 10;
+pub(super) const PATH_MARK: &str = " path=\"";
+pub(super) const MISFIT: &str = "configuration does not fit its type";
+pub(super) const REJECTED: &str = "configuration rejected by the validator";
 
 /// Why the callback of a language binding rejected a configuration. That callback both builds the typed value and
 /// validates it.
@@ -39,9 +42,10 @@ impl Refusal {
     }
 }
 
-/// Starts the validation of a new configuration. Takes the previous configuration, if any, and the new one.
+/// Starts the validation of a new configuration. Takes the previous configuration, if any, and the new one. A language
+/// binding returns the paths for which its own model has no field.
 pub(super) type Validate<T> =
-    Arc<dyn Fn(Option<Arc<T>>, Arc<T>) -> JoinHandle<Result<(), Refusal>> + Send + Sync>;
+    Arc<dyn Fn(Option<Arc<T>>, Arc<T>) -> JoinHandle<Result<Vec<String>, Refusal>> + Send + Sync>;
 
 /// Returns the typed value of `tree`. Values that the type rejects are replaced by those of `alternative`.
 pub(super) async fn accept<T: DeserializeOwned>(
@@ -49,37 +53,69 @@ pub(super) async fn accept<T: DeserializeOwned>(
     alternative: &Value,
     old: Option<&Loaded<T>>,
     validate: Option<&Validate<T>>,
-    seen: &SeenValues,
-) -> Result<Arc<T>> {
-    let old_tree = old.map_or(&Value::Null, |old| &old.tree);
-    let hide = |why: &str, tree: &Value| seen.redact(why, &[tree, alternative, old_tree]);
-
+) -> Result<(Arc<T>, Unused)> {
     let start = tokio::time::Instant::now();
+    let mut first_faults = FirstFaults::default();
     loop {
         let why = match attempt(tree, old.map(|old| old.value.clone()), validate).await {
             Ok(value) => return Ok(value),
             Err(Refusal::Misfit(why)) => why,
             Err(Refusal::Rejected(why)) => {
-                let text = format!("configuration rejected by the validator: {}", hide(&why, tree));
+                let text = format!("{REJECTED}: {why}");
                 return Err(Error::new(ErrorKind::Rejected, text));
             }
         };
 
         // Try again with the alternative reading of the values at fault. Give up if that changes none of them.
-        let paths = why.lines().filter_map(split_path).map(|(_, path)| path);
         let is_late = start.elapsed() > READINGS_TIME_MAX;
-        if is_late || !tree::copy_values(tree, alternative, paths) {
-            let faults = why.lines().take(FAULTS_MAX).map(|line| match split_path(line) {
-                Some((fault, path)) => format!("{} path={path:?}", hide(fault, tree)),
-                None => hide(line, tree),
-            });
-            let text =
-                format!("configuration does not fit its type: {}", faults.collect::<Vec<_>>().join("; "));
+        if is_late || !first_faults.switch_readings(&why, tree, alternative) {
+            let faults = why.lines().take(FAULTS_MAX).map(|line| first_faults.explain(line, tree));
+            let text = format!("{MISFIT}: {}", faults.collect::<Vec<_>>().join("; "));
             return Err(Error::new(ErrorKind::InvalidConfig, text));
         }
 
         // This thread also renews leases.
         tokio::task::yield_now().await;
+    }
+}
+
+/// Why the model rejected the first reading of each value that now has its second, by path.
+#[derive(Default)]
+struct FirstFaults(BTreeMap<String, Vec<String>>);
+
+impl FirstFaults {
+    /// Gives the values that `why` names their reading in `alternative`. Returns whether that changed `tree`.
+    fn switch_readings(&mut self, why: &str, tree: &mut Value, alternative: &Value) -> bool {
+        let mut faults = BTreeMap::<String, Vec<String>>::new();
+        for (fault, path) in why.lines().filter_map(split_path) {
+            faults.entry(path.to_owned()).or_default().push(fault.to_owned());
+        }
+
+        faults.retain(|path, _| tree::copy_value(tree, alternative, path));
+        let has_changed = !faults.is_empty();
+        self.0.extend(faults);
+        has_changed
+    }
+
+    /// Adds to a line of the last refusal why the value's other reading was no way out. Either may be the true cause.
+    fn explain(&self, line: &str, tree: &Value) -> String {
+        let Some((fault, path)) = split_path(line) else { return line.to_owned() };
+        let kind = match tree.pointer(&tree::pointer_of(path)) {
+            Some(Value::String(text)) if is_ambiguous_octal(text) => {
+                return format!("{fault}; {OCTAL_ADVICE}{PATH_MARK}{path}\"");
+            }
+            Some(Value::String(_)) => "a string",
+            Some(Value::Bool(_)) => "a boolean",
+            _ => "a number",
+        };
+
+        match self.0.get(path) {
+            Some(first) if *first != [fault] => {
+                let first = first[..first.len().min(FAULTS_MAX)].join(", ");
+                format!("{first} (or, as {kind}: {fault}){PATH_MARK}{path}\"")
+            }
+            _ => line.to_owned(),
+        }
     }
 }
 
@@ -93,7 +129,7 @@ async fn attempt<T: DeserializeOwned>(
     tree: &Value,
     old: Option<Arc<T>>,
     validate: Option<&Validate<T>>,
-) -> Result<Arc<T>, Refusal> {
+) -> Result<(Arc<T>, Unused), Refusal> {
     let mut unused = Vec::new();
     // `serde_ignored` prints the level of an `Option` as `?`.
     let mut ignore = |path: serde_ignored::Path<'_>| unused.push(path.to_string().replace("?.", ""));
@@ -111,10 +147,10 @@ async fn attempt<T: DeserializeOwned>(
         );
     }
 
-    let Some(validate) = validate else { return Ok(value) };
+    let Some(validate) = validate else { return Ok((value, Unused::new(unused))) };
     let mut check = validate(old, value.clone());
     match tokio::time::timeout(VALIDATE_MAX, &mut check).await {
-        Ok(Ok(verdict)) => verdict.map(|()| value),
+        Ok(Ok(verdict)) => Ok((value, Unused::new(unused.into_iter().chain(verdict?)))),
         Ok(Err(_)) => Err(Refusal::rejected("validator panicked")),
         Err(_) => {
             check.abort();
@@ -132,4 +168,24 @@ fn place_of(path: &serde_path_to_error::Path) -> String {
         Segment::Enum { .. } | Segment::Unknown => None,
     };
     path.iter().filter_map(name).collect::<Vec<_>>().join("/")
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    async fn error_of(first: Value, second: Value) -> String {
+        let mut tree = json!({ "n": first });
+        let outcome = accept::<BTreeMap<String, u8>>(&mut tree, &json!({ "n": second }), None, None).await;
+        outcome.map(drop).unwrap_err().to_string()
+    }
+
+    #[tokio::test]
+    async fn cf_11_an_error_has_the_true_cause_whichever_reading_shows_it() {
+        assert!(error_of(json!(5000), json!("5000")).await.contains("integer `5000`, expected u8"));
+        assert!(error_of(json!("+5000"), json!(5000)).await.contains("integer `5000`, expected u8"));
+        assert!(error_of(json!("010"), json!(10)).await.contains(OCTAL_ADVICE));
+    }
 }

@@ -13,12 +13,13 @@ use super::delivery::{Call, Request};
 use super::reporter::Progress;
 use crate::error::{Error, Result};
 use crate::recipes::config::formats::tree::{self, Items};
-use crate::recipes::config::secrets::redact::SeenValues;
+use crate::recipes::config::releases::report::Unused;
 use crate::recipes::wait_queue::WITHDRAWAL_MAX;
 use crate::runtime;
 
 pub(super) struct Loaded<T> {
     pub value: Arc<T>,
+    pub unused: Unused,
     pub tree: Value,
     pub revision: i64,
     pub source: Source,
@@ -69,7 +70,6 @@ impl<T> Drop for Follower<T> {
 pub(super) struct Shared<T> {
     pub current: Arc<ArcSwap<Loaded<T>>>,
     pub follower: ArcSwap<Follower<T>>,
-    pub seen_values: SeenValues,
     /// Starts another follower from `current`, in a forked child (CF-13).
     pub restart: Box<dyn Fn() -> Result<Follower<T>> + Send + Sync>,
 }
@@ -130,7 +130,7 @@ impl<T> ConfigWatch<T> {
 
     /// Reports whether the program works with `change`, after
     /// [`ConfigBuilder::confirm_manually`](crate::recipes::config::ConfigBuilder::confirm_manually). Publishers see the
-    /// error, so it must not contain a secret. Call it again when the outcome changes.
+    /// error unless the configuration has secrets, so log it too. Call it again when the outcome changes.
     ///
     /// A success caches the configuration. After an error, returns whether [`next`](Self::next) has another one to
     /// apply and confirm: the last accepted one, or at the start the stable release, the cache or the newest release.
@@ -139,13 +139,6 @@ impl<T> ConfigWatch<T> {
     /// If the future is dropped, the outcome may or may not be recorded.
     pub async fn confirm(&self, change: &ConfigChange<T>, outcome: Result<(), String>) -> bool {
         self.call(Request::Confirm(change.new.clone(), outcome)).await.unwrap_or(false)
-    }
-
-    /// Hides the values of `trees` and of all earlier configurations in the message of a callback (C-11). Used by the
-    /// language bindings.
-    #[doc(hidden)]
-    pub fn redact(&self, message: &str, trees: &[&Value]) -> String {
-        self.shared.seen_values.redact(message, trees)
     }
 
     /// Reports that the program has ended during the health check period of `change`, and must not start again. Unlike

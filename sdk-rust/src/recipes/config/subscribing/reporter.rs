@@ -21,7 +21,9 @@ use crate::outage::is_outage;
 use crate::recipes::config::namespace::{READERS, is_plain, key_of};
 use crate::recipes::config::releases::ledger;
 use crate::recipes::config::releases::readers::counting_report;
-use crate::recipes::config::releases::report::{CheckKind, Identity, Phase, REJECTION_CHARS_MAX, Report};
+use crate::recipes::config::releases::report::{
+    CheckKind, Identity, Phase, REJECTION_CHARS_MAX, Report, Unused,
+};
 use crate::recipes::config::rules::Outcome;
 use crate::session::Session;
 
@@ -41,6 +43,7 @@ pub(super) struct Progress {
     /// Why the reader does not run the newest configuration.
     pub rejection: Option<String>,
     pub phase: Phase,
+    pub unused: Unused,
     pub check: CheckKind,
     /// Number of the request for a slot.
     pub ticket: u64,
@@ -322,6 +325,7 @@ impl Reporter {
     /// Returns the report for the namespace at `index`, without a version.
     fn content(&self, progress: &Progress, index: usize) -> Report {
         let has_responded = progress.outcome.is_some() || progress.rejection.is_some();
+        let has_accepted = progress.outcome == Some(Outcome::Accepted);
         Report {
             identity: self.identity.clone(),
             process: environment::process(),
@@ -332,6 +336,7 @@ impl Reporter {
                 .as_ref()
                 .map(|reason| reason.chars().take(REJECTION_CHARS_MAX).collect()),
             phase: if self.has_slot { Phase::Checking } else { progress.phase },
+            unused: if has_accepted { progress.unused.clone() } else { Unused::default() },
             check: progress.check,
             restart: self.restart.map(RollingRestart::terms),
             ..Report::default()

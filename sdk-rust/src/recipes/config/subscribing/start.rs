@@ -91,7 +91,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigTask<T> {
         reporter: Option<&mut Reporter>,
         time_limit: Duration,
     ) -> Result<First<T>> {
-        let live = self.load(newest, None).await;
+        let live = self.load(newest, None).await.map_err(|reason| reason.for_process());
         let cached = self.cached();
         let has_cache = cached.is_some();
         let has_passed_here =

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use serde::de::DeserializeOwned;
@@ -12,12 +13,12 @@ use super::cache::{Cache, Cached};
 use super::feed::Received;
 use super::model::{self, Validate};
 use super::reader::Loaded;
+use super::reason::Reason;
 use crate::client::Client;
-use crate::error::{Error, Result};
+use crate::error::{Error, ErrorKind, Result};
 use crate::recipes::config::formats::tree::{self, Items};
 use crate::recipes::config::releases::report::Identity;
 use crate::recipes::config::secrets::keys::KeyOptions;
-use crate::recipes::config::secrets::redact::SeenValues;
 
 /// A valid configuration, which the program may still reject.
 pub(super) struct Candidate<T> {
@@ -73,7 +74,9 @@ pub(super) struct ConfigTask<T> {
     /// Namespaces, ordered from lowest to highest precedence.
     pub namespaces: Vec<String>,
     pub selection: tree::Selection,
-    pub seen_values: SeenValues,
+    /// Never reset, not even by a fork, because the application may keep a secret that a release has removed.
+    pub has_seen_secrets: Arc<AtomicBool>,
+    pub has_public_reasons: bool,
     pub validate: Option<Validate<T>>,
     pub cache: Option<Cache>,
     pub keys: KeyOptions,
@@ -94,7 +97,7 @@ impl<T> Clone for ConfigTask<T> {
             client: self.client.clone(),
             namespaces: self.namespaces.clone(),
             selection: self.selection.clone(),
-            seen_values: self.seen_values.clone(),
+            has_seen_secrets: self.has_seen_secrets.clone(),
             validate: self.validate.clone(),
             cache: self.cache.clone(),
             keys: self.keys.clone(),
@@ -110,7 +113,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigTask<T> {
     }
 
     /// Builds the configuration from the store's content. The validator receives `old` as the previous one.
-    pub async fn load(&self, received: &Received, old: Option<&Loaded<T>>) -> Result<Candidate<T>> {
+    pub async fn load(&self, received: &Received, old: Option<&Loaded<T>>) -> Result<Candidate<T>, Reason> {
         let loaded = self.decode(received.layers.clone(), received.revision(), Source::Live, old).await?;
         Ok(Candidate::new(loaded, received.releases.clone()))
     }
@@ -122,7 +125,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigTask<T> {
         revision: i64,
         source: Source,
         old: Option<&Loaded<T>>,
-    ) -> Result<Loaded<T>> {
+    ) -> Result<Loaded<T>, Reason> {
         let locate = |error: Error, namespace: &str| {
             let text = format!("{} namespace={namespace:?} revision={revision}", error.message());
             Error::new(error.kind(), text)
@@ -130,23 +133,24 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigTask<T> {
         self.warn_of_empty_namespaces(&layers, old);
 
         let mut decrypted = BTreeMap::new();
-        let mut secrets = Vec::new();
         for (namespace, items) in &layers {
-            let result = self.keys.decrypt(&self.client, items.clone()).await;
-            let (items, values) = result.map_err(|error| locate(error, namespace))?;
+            let result = self.keys.decrypt(&self.client, namespace, items.clone()).await;
+            let items = result.map_err(|error| Reason::own(locate(error, namespace)))?;
             decrypted.insert(namespace.clone(), items);
-            secrets.extend(values);
         }
+        let has_secrets = decrypted != layers;
+        self.has_seen_secrets.fetch_or(has_secrets, Ordering::Relaxed);
 
         let ordered: Vec<_> =
             self.namespaces.iter().filter_map(|name| decrypted.get_key_value(name)).collect();
-        let (mut tree, alternative) = self.selection.trees(&ordered, locate)?;
-        self.seen_values.add(&tree, old.map_or(&serde_json::Value::Null, |old| &old.tree), &secrets);
+        let (mut tree, alternative) = self.selection.trees(&ordered, locate).map_err(Reason::own)?;
 
-        let value =
-            model::accept(&mut tree, &alternative, old, self.validate.as_ref(), &self.seen_values).await;
-        let value = value.map_err(|error| locate(error, self.namespace()))?;
-        Ok(Loaded { value, tree, revision, source, layers, has_secrets: !secrets.is_empty() })
+        let value = model::accept(&mut tree, &alternative, old, self.validate.as_ref()).await;
+        let (value, unused) = value.map_err(|error| {
+            let step = if error.kind() == ErrorKind::Rejected { model::REJECTED } else { model::MISFIT };
+            Reason::of_application(step, locate(error, self.namespace()), &tree)
+        })?;
+        Ok(Loaded { value, unused, tree, revision, source, layers, has_secrets })
     }
 
     /// Warns of each namespace without items, unless it had none in `old` either.

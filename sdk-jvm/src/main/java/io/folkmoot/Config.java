@@ -18,12 +18,22 @@ public final class Config {
         this.handle = handle;
     }
 
+    /** Returns an item as stored, or the value at a dotted path such as {@code db.pool_size}. */
     public Optional<Bytes> get(String path) {
         return Calls.await(getAsync(path));
     }
 
     public CompletableFuture<Optional<Bytes>> getAsync(String path) {
-        return Calls.optional(call -> handle.get(call, path));
+        return getAsync(path, null, null);
+    }
+
+    /** Reads an ambiguous name. See {@link PublishOptions#kind(NameKind)} and {@link PublishOptions#profile(String)}. */
+    public Optional<Bytes> get(String path, @Nullable NameKind kind, @Nullable String profile) {
+        return Calls.await(getAsync(path, kind, profile));
+    }
+
+    public CompletableFuture<Optional<Bytes>> getAsync(String path, @Nullable NameKind kind, @Nullable String profile) {
+        return Calls.optional(call -> handle.get(call, path, NameKind.toNative(kind), profile));
     }
 
     public ConfigItems items() {
@@ -34,7 +44,7 @@ public final class Config {
         return Calls.start(handle::items);
     }
 
-    /** Updates items atomically, and returns the revision. A null value removes its item. */
+    /** Updates items or values at dotted paths atomically, and returns the revision. Null removes one. */
     public long publish(Map<String, @Nullable String> items) {
         return Calls.await(publishAsync(items));
     }
@@ -51,7 +61,7 @@ public final class Config {
     public CompletableFuture<Long> publishAsync(Map<String, @Nullable String> items, PublishOptions options) {
         var encoded = new HashMap<String, byte[]>();
         items.forEach((path, value) -> encoded.put(path, value == null ? null : Bytes.of(value).array));
-        return Calls.start(call -> handle.publish(call, encoded, options.toNative()));
+        return Calls.start(call -> handle.publish(call, encoded, options.toNative(), options.kind, options.profile));
     }
 
     /** Returns the kept releases, newest first. */

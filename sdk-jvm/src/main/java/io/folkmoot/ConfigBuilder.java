@@ -125,21 +125,27 @@ public final class ConfigBuilder<T> {
     public CompletableFuture<ConfigWatch<T>> openAsync() {
         var options = new ConfigOptions(List.copyOf(bases), cacheDir, initialTimeout, debounce, id, labels,
                 List.copyOf(profiles), asSpringProperties, asWritten, ageKeyFile);
-        long check = register(validator);
-        Long onChange = listener == null ? null : register(listener);
+        // Spring has its own rules for octal numbers.
+        Decoder<T> reading = asSpringProperties ? decoder : new OctalDecoder<>(decoder, asWritten);
+        long check = register(reading, validator);
+        Long onChange = listener == null ? null : register(reading, listener);
         return Calls.start(
                 call -> handle.openReader(call, options, check, onChange),
-                (NativeConfigReader reader) -> new ConfigWatch<>(reader, decoder, onChange != null));
+                (NativeConfigReader reader) -> new ConfigWatch<>(reader, reading, onChange != null));
     }
 
-    private long register(BiConsumer<T, T> callback) {
-        return Calls.callback((Candidate candidate) -> check(candidate, callback));
+    private long register(Decoder<T> decoder, BiConsumer<T, T> callback) {
+        return Calls.callback((Candidate candidate) -> check(candidate, decoder, callback));
     }
 
-    private void check(Candidate candidate, BiConsumer<T, T> callback) {
+    private void check(Candidate candidate, Decoder<T> decoder, BiConsumer<T, T> callback) {
         Consumer<String> refuse = candidate::misfit;
         try {
             T value = Objects.requireNonNull(decoder.decode(candidate.newJson()), "decoder returned null");
+            candidate.setUnused(decoder.unused(candidate.newJson()));
+            if (decoder instanceof OctalDecoder<T> octal) {
+                octal.checkLeadingZeros(candidate.newJson());
+            }
             refuse = candidate::reject;
             if (callback != null) {
                 String old = candidate.oldJson();

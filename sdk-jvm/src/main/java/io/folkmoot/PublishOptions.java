@@ -10,6 +10,8 @@ public final class PublishOptions {
     private String message = "";
     private boolean replace;
     private Map<String, String> labels = Map.of();
+    String kind;
+    String profile;
 
     /** Creates the defaults. */
     public PublishOptions() {}
@@ -47,6 +49,18 @@ public final class PublishOptions {
     /** Sets how many releases the namespace keeps from now on; 100 at first. */
     public PublishOptions keep(@Nullable Integer keep) {
         this.keep = keep;
+        return this;
+    }
+
+    /** Chooses if a name is both an item and a dotted path. */
+    public PublishOptions kind(@Nullable NameKind kind) {
+        this.kind = NameKind.toNative(kind);
+        return this;
+    }
+
+    /** Chooses a document by its {@code on-profile}; an empty text chooses the one without. */
+    public PublishOptions profile(@Nullable String profile) {
+        this.profile = profile;
         return this;
     }
 

@@ -3,7 +3,9 @@ package io.folkmoot.kotlin
 import io.folkmoot.Bytes
 import io.folkmoot.ConfigEvent
 import io.folkmoot.ConfigItems
+import io.folkmoot.Decoder
 import io.folkmoot.ItemChange
+import io.folkmoot.NameKind
 import io.folkmoot.PublishOptions
 import io.folkmoot.ReaderStatus
 import io.folkmoot.Release
@@ -27,9 +29,14 @@ import kotlinx.serialization.serializer
 // Unknown items are no error: a publisher may add one before every reader has a field for it.
 private val json = Json { ignoreUnknownKeys = true }
 
+private fun unusedNames(model: SerialDescriptor, text: String): List<String> {
+    if (model.kind != StructureKind.CLASS) return emptyList()
+    return json.parseToJsonElement(text).jsonObject.keys.toList() - model.elementNames.toSet()
+}
+
 private fun warnOfUnused(model: SerialDescriptor, text: String) {
-    val unused = json.parseToJsonElement(text).jsonObject.keys - model.elementNames.toSet()
-    if (model.kind == StructureKind.CLASS && unused.isNotEmpty()) {
+    val unused = unusedNames(model, text)
+    if (unused.isNotEmpty()) {
         val fact = "the model has no field for these items; to put a file at the root, name it _ as in _.yaml"
         System.getLogger("io.folkmoot").log(System.Logger.Level.WARNING, "$fact unused=${unused.joinToString(",")}")
     }
@@ -44,9 +51,17 @@ private fun <T> decode(deserializer: DeserializationStrategy<T>, text: String): 
     throw SerializationException("${fault.substringBeforeLast(" at path: $")} path=\"$path\"")
 }
 
+private class ModelDecoder<T : Any>(private val deserializer: DeserializationStrategy<T>) : Decoder<T> {
+    override fun decode(json: String): T = decode(deserializer, json)
+
+    override fun unused(json: String): List<String> = unusedNames(deserializer.descriptor, json)
+}
+
 /** The configuration items of one namespace. */
 public class Config internal constructor(private val java: io.folkmoot.Config) {
-    public suspend fun get(path: String): Bytes? = java.getAsync(path).await().getOrNull()
+    /** Returns an item as stored, or the value at a dotted path. See [publish] for the options. */
+    public suspend fun get(path: String, kind: NameKind? = null, profile: String? = null): Bytes? =
+        java.getAsync(path, kind, profile).await().getOrNull()
 
     public suspend fun items(): ConfigItems = java.itemsAsync().await()
 
@@ -56,6 +71,9 @@ public class Config internal constructor(private val java: io.folkmoot.Config) {
      *
      * The change is one release, which `message` describes. `replace` removes all other items. `labels` and `percent`
      * limit it to some readers, until `promote` or `abort`. `keep` sets how many releases the namespace keeps.
+     *
+     * A dotted path such as `db.pool_size` changes that value in the file that holds it. `kind` chooses if a name is
+     * both an item and a path, and `profile` if several documents have the value.
      */
     public suspend fun publish(
         items: Map<String, String?>,
@@ -65,9 +83,11 @@ public class Config internal constructor(private val java: io.folkmoot.Config) {
         labels: Map<String, String> = emptyMap(),
         percent: Int? = null,
         keep: Int? = null,
+        kind: NameKind? = null,
+        profile: String? = null,
     ): Long {
         val options = PublishOptions().basedOn(basedOn).message(message).replace(replace).keep(keep)
-        return java.publishAsync(items, options.labels(labels).percent(percent)).await()
+        return java.publishAsync(items, options.labels(labels).percent(percent).kind(kind).profile(profile)).await()
     }
 
     /** Returns the kept releases, newest first. */
@@ -150,7 +170,7 @@ public class Config internal constructor(private val java: io.folkmoot.Config) {
         onChange: ((old: T?, new: T) -> Unit)? = null,
         validate: ((old: T?, new: T) -> Unit)? = null,
     ): ConfigWatch<T> {
-        val builder = java.typed { decode(deserializer, it) }
+        val builder = java.typed(ModelDecoder(deserializer))
             .initialTimeout(initialTimeout?.toJavaDuration())
             .debounce(debounce?.toJavaDuration())
             .id(id)

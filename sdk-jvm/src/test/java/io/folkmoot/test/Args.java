@@ -112,6 +112,10 @@ public record Args(JsonObject json) {
         return items;
     }
 
+    public NameKind nameKind() {
+        return has("kind") ? choice("kind", NameKind.PATH) : null;
+    }
+
     public Get configure(Get get) {
         return (flag("serializable") ? get.serializable() : get).limit(number("limit")).revision(number("revision"));
     }

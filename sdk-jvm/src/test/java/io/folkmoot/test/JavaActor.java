@@ -69,9 +69,10 @@ public final class JavaActor {
             case "registry.services" -> Map.of("names", registry(a).services());
             case "balancer.instances" -> ((Balancer) handle).instances();
             case "balancer.pick" -> Protocol.pick((Balancer) handle, a);
-            case "config.get" -> config(a).get(a.text("path"));
+            case "config.get" -> config(a).get(a.text("path"), a.nameKind(), a.textOrNull("profile"));
             case "config.publish" -> {
                 var options = new PublishOptions().basedOn(a.numberOrNull("based_on")).message(a.text("message"));
+                options.kind(a.nameKind()).profile(a.textOrNull("profile"));
                 yield Map.of("revision", config(a).publish(a.items(), options.labels(a.attrs())));
             }
             case "config.history" -> config(a).history();

@@ -146,10 +146,10 @@ class JavaTest extends WithStore {
     @Test
     void readerDecryptsASecretOnlyWithTheKey(@TempDir Path folder) throws Exception {
         var key = "AGE-SECRET-KEY-1XE02JNHV2X2C72AC4RRSYGXTQ0NNN4VLYWT2E09D77TNDYRCEJZQA0CV7Y";
-        var ciphertext = "folkmoot-age:e58c3de565191792:YWdlLWVuY3J5cHRpb24ub3JnL3YxCi0+IFgyNTUxOSB0cmhzSU"
-                + "VwT0FLTC9rRE9SaHBHKzBHRzlMa3UwQWtFdmNZVDI1VUJzMzIwCnVUMXZmelh6UStEaGJTZkliU1lkK2"
-                + "d3NU9nTGYyWlFlczJZOWhKQUJ6U3MKLS0tIFQwemtEbUUrdmJJMVJwWkNnZjVqZzRZdFRhWWZjNzM1cT"
-                + "NucGRqYVN3NFEKbf2HRiNg5ajvW7wXvF5/1RCIt2OYq/ESfPlx3RnX63PlevLiWGtY";
+        var ciphertext = "folkmoot-age:1f82c8ebb2854776:YWdlLWVuY3J5cHRpb24ub3JnL3YxCi0+IFgyNTUxOSByMG81Q3hPTG"
+                + "RMVWJsZjNwMHA0cGgyUnl0ZVArSnk1UU9vVkE2UlN5dHlNClVjNU00WXhsWHRPaDZ3TDZMUzRxN2RrWXV0eW"
+                + "ZEWnZlYUdDeHlGbXZTd1EKLS0tIHVJUllpUXE2UDU2LytnWDNIZ3J1SExOY0ZGRXNJZ0FIN3YrQS8ySzBwb1"
+                + "EKN3/s/2o0bsaW78RIGdoZef1LWvpsZxO/OCwLWKMi3p+jIH5FhbnNvbc+XQUMZlEUshN/SlIRoK0U";
         store.put("config/encrypted/items/password", ciphertext);
         var builder = store.config("encrypted").typed(json -> json);
         assertThrows(FolkmootException.InvalidConfig.class, builder::open);
@@ -242,6 +242,24 @@ class JavaTest extends WithStore {
                 assertFalse(method.toGenericString().matches(".*(kotlin|internal|jna).*"), method.toString());
             }
         }
+    }
+
+    @Test
+    void onlyANumberFieldRejectsAnAmbiguousOctalNumber() {
+        record Share(String pin, String name, List<Integer> modes) {
+            Share {
+                if (!pin.matches("[0-9]+")) throw new IllegalArgumentException("pin must be digits");
+            }
+        }
+        Decoder<Share> decoder = json -> Protocol.getGson().fromJson(json, Share.class);
+        store.config("good").publish(Map.of("_.yaml", "{pin: 0123, name: 0o17, modes: [0o400, 007], other: 0400}"));
+        store.config("bad").publish(Map.of("_.yaml", "{pin: 0123, name: '[\",', modes: [0o400, 0400]}"));
+
+        try (var config = store.config("good").typed(decoder).open()) {
+            assertEquals(new Share("0123", "0o17", List.of(256, 7)), config.current());
+        }
+        var error = assertThrows(RuntimeException.class, () -> store.config("bad").typed(decoder).open());
+        assertTrue(error.getMessage().contains("0o400 or 400 path=\"modes/1\""), error.getMessage());
     }
 
     @Test

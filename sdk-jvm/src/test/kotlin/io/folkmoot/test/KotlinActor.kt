@@ -109,10 +109,18 @@ object KotlinActor {
             "registration.deregister" -> a.handle<Registration>().deregister()
             "balancer.instances" -> a.handle<io.folkmoot.Balancer>().instances()
             "balancer.pick" -> pick(a.handle(), a)
-            "config.get" -> config().get(a.text("path"))
+            "config.get" -> config().get(a.text("path"), a.nameKind(), a.textOrNull("profile"))
             "config.publish" -> {
                 val basedOn = a.numberOrNull("based_on")
-                mapOf("revision" to config().publish(a.items(), basedOn, a.text("message"), labels = a.attrs()))
+                val revision = config().publish(
+                    a.items(),
+                    basedOn,
+                    a.text("message"),
+                    labels = a.attrs(),
+                    kind = a.nameKind(),
+                    profile = a.textOrNull("profile"),
+                )
+                mapOf("revision" to revision)
             }
             "config.history" -> config().history()
             "config.diff" -> config().diff()

@@ -10,6 +10,8 @@ import java.util.Map;
 import java.util.Set;
 import java.util.TreeSet;
 import java.util.function.Consumer;
+import org.apache.commons.logging.Log;
+import org.apache.commons.logging.LogFactory;
 import org.springframework.aop.scope.ScopedProxyUtils;
 import org.springframework.beans.BeanUtils;
 import org.springframework.beans.factory.BeanCreationException;
@@ -43,6 +45,7 @@ import org.springframework.validation.FieldError;
  */
 final class BindingCheck {
     static final String REFRESH_SCOPE = "refresh";
+    private static final Log LOG = LogFactory.getLog(BindingCheck.class);
 
     private final ConfigurableApplicationContext context;
     /** Supplies the application's converters and validator; null while no bean may be created. */
@@ -87,6 +90,7 @@ final class BindingCheck {
                 } catch (RuntimeException error) {
                     var cause = NestedExceptionUtils.getMostSpecificCause(error);
                     if (helpers != null || !(cause instanceof ConverterNotFoundException)) {
+                        LOG.warn("configuration does not bind: " + cause);
                         faults.add(describe(error));
                     }
                 }
@@ -106,9 +110,9 @@ final class BindingCheck {
                         .sorted()
                         .toList();
             } else if (cause instanceof BindException binding) {
-                place = " property=" + binding.getName();
+                place = " path=\"" + binding.getName() + "\"";
             } else if (cause instanceof UnusableValue value) {
-                place = " property=" + value.getMessage();
+                place = " path=\"" + value.getMessage() + "\"";
             } else if (cause instanceof BeanCreationException creation) {
                 place = " bean=" + creation.getBeanName();
             }

@@ -100,9 +100,9 @@ class ConfigTest extends WithApplications {
         Supplier<?> mode = running.getBean("mode", Supplier.class);
         eventually(() -> config.readers().size() == 1);
 
-        assertRejected("pool/size", "-2", "property=pool fields=[size]");
+        assertRejected("pool/size", "-2", "path=\\\"pool\\\" fields=[size]");
         config.rollback(1L, "");
-        assertRejected("retries", "often", "property=retries");
+        assertRejected("retries", "often", "path=\\\"retries\\\"");
         config.rollback(1L, "");
         assertRejected("mode", "bad", "bean=scopedTarget.mode");
         assertEquals("good", start(Strict.class, properties).getEnvironment().getProperty("mode"));
@@ -148,7 +148,7 @@ class ConfigTest extends WithApplications {
         assertEquals("hello", greeting.get());
         assertEquals(System.getProperty("user.dir"), context.getEnvironment().getProperty("user.dir"));
 
-        assertRejected("limits/rps", "many", "property=limits.rps");
+        assertRejected("limits/rps", "many", "path=\\\"limits.rps\\\"");
         assertEquals("2", context.getEnvironment().getProperty("limits.rps"));
         config.waitForReaders(config.publish(Map.of("limits/rps", "3")), null, false);
         assertEquals(3, limits.rps);

@@ -1,0 +1,44 @@
+package config
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+
+	"github.com/folkmoot/folkmoot/sdk-go/internal/store"
+)
+
+// applicationError is the error of a type, a validator or a callback, which may quote a secret in any encoding.
+type applicationError struct {
+	// step says which of them has failed.
+	step  string
+	paths []string
+	cause error
+}
+
+func (e *applicationError) Error() string { return fmt.Sprintf("%s: %v", e.step, e.cause) }
+
+// reasonForStore returns the text for the reader's reports and for the release's state. If the configuration has
+// secrets, the application's text stays in its process (CF-24).
+func reasonForStore(err error, hasSecrets bool) string {
+	failed, isFromApplication := errors.AsType[*applicationError](err)
+	if !isFromApplication || !hasSecrets {
+		return messageOf(err)
+	}
+
+	summary := failed.step + "; the details may contain a secret, see the application's log"
+	if strings.Contains(messageOf(err), octalAdvice) {
+		summary += "; " + octalAdvice
+	}
+	for _, path := range failed.paths {
+		summary += fmt.Sprintf(" path=%q", path)
+	}
+	return summary
+}
+
+// fault adds the namespace and the revision to the cause of a rejection.
+func (c content) fault(code store.Code, namespace string, cause error) error {
+	err := store.Errorf(code, "%s namespace=%q revision=%d", cause, namespace, c.revision)
+	err.Cause = cause
+	return err
+}

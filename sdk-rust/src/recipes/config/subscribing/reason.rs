@@ -1,0 +1,90 @@
+//! Why a reader rejects a configuration, and how much of that the store may see (CF-24).
+//!
+//! An application can quote a secret in any encoding, and long after its rotation. So if the configuration has secrets,
+//! the application's text stays in its process.
+
+use serde_json::Value;
+
+use super::model::{FAULTS_MAX, PATH_MARK};
+use crate::error::{Error, ErrorKind};
+use crate::recipes::config::formats::scalars::OCTAL_ADVICE;
+
+const WITHHELD: &str = "the details may contain a secret, see the application's log";
+
+/// The reason for a rejection.
+#[derive(Clone, PartialEq)]
+pub(super) struct Reason {
+    kind: ErrorKind,
+    text: String,
+    /// The step that failed and its paths; `None` if the text is Folkmoot's own, which repeats no value (C-11).
+    summary: Option<String>,
+}
+
+impl Reason {
+    /// Wraps an error that contains no text of the application.
+    pub fn own(error: Error) -> Self {
+        Self { kind: error.kind(), text: error.message().to_owned(), summary: None }
+    }
+
+    /// Wraps the error of a model, a validator or a callback. `step` says which of them failed with `tree`.
+    pub fn of_application(step: &'static str, error: Error, tree: &Value) -> Self {
+        let mut summary = format!("{step}; {WITHHELD}");
+        if error.message().contains(OCTAL_ADVICE) {
+            summary += &format!("; {OCTAL_ADVICE}");
+        }
+        for rest in error.message().split(PATH_MARK).skip(1).take(FAULTS_MAX) {
+            let claimed = rest.split('"').next().unwrap_or_default();
+            let path = existing_part(claimed, tree);
+            if !path.is_empty() {
+                summary += &format!(" path={path:?}");
+            }
+        }
+        Self { summary: Some(summary), ..Self::own(error) }
+    }
+
+    /// Returns the whole error, for the application and its log.
+    pub fn for_process(&self) -> Error {
+        Error::new(self.kind, self.text.clone())
+    }
+
+    /// Returns the text for the reader's reports and for the release's state.
+    pub fn for_store(&self, has_secrets: bool) -> String {
+        self.summary.as_ref().filter(|_| has_secrets).unwrap_or(&self.text).clone()
+    }
+}
+
+/// Returns the start of `path` that exists in the tree. The application has written it, so the rest could be a secret.
+fn existing_part(path: &str, mut tree: &Value) -> String {
+    let mut names = Vec::new();
+    for name in path.split('/') {
+        let Some(inner) = tree.get(name).or_else(|| tree.get(name.parse::<usize>().ok()?)) else { break };
+        names.push(name);
+        tree = inner;
+    }
+    names.join("/")
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use proptest::test_runner::RngSeed;
+    use serde_json::json;
+
+    use super::*;
+
+    proptest! {
+        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+
+        #[test]
+        fn cf_24_the_store_gets_only_the_step_and_existing_paths(noise in r#"(SECRET| path="|db/|0/|"|\n|; ){0,9}"#) {
+            let text = format!(r#"{noise} path="db/0/pin/SECRET""#);
+            let tree = json!({ "db": [{ "pin": "SECRET" }] });
+            let reason = Reason::of_application("failed", Error::invalid(text.clone()), &tree);
+
+            let stored = reason.for_store(true);
+            prop_assert!(!stored.contains("SECRET") && stored.ends_with(r#" path="db/0/pin""#), "{}", stored);
+            prop_assert_eq!(reason.for_process().message().to_owned(), text.clone());
+            prop_assert_eq!(reason.for_store(false), text);
+        }
+    }
+}
