@@ -284,6 +284,9 @@ on_each! {
 
         pass_by(&config, 0).await;
         assert_eq!(states(&config).await, [Pending, Stable]);
+        config.publish().set("unrelated", "1").commit().await.unwrap();
+        pass_by(&config, 0).await;
+        assert_eq!(states(&config).await, [Pending, Pending, Stable]);
 
         let mut restarted = reader(&config, "a").open().await.unwrap();
         accept(&mut restarted, "new").await;
@@ -335,6 +338,7 @@ on_each! {
         fail("bad").await;
         let wider = config.publish().set("mode", "bad").percent(50).release().await.unwrap();
         assert_eq!(wider.unwrap().state, Failed);
+        assert_eq!(config.promote("").await.unwrap_err().kind(), ErrorKind::FailedPrecondition);
     }
 
     async fn cf_26_enough_passes_outweigh_a_reader_that_never_gets_to_try(server) {

@@ -114,6 +114,9 @@ class Scenario:
             self.pause(incident.delay)
             self.disturb(incident)
         has_succeeded = self.succeeds(publisher)
+        # A failed rollout can't be promoted, and would block the next release.
+        if words[0] == "promote" and not has_succeeded:
+            self.succeeds(self.command("config", "abort", self.namespace))
 
         if words[0] == "set":
             self.staged_value = words[2]

@@ -134,7 +134,8 @@ impl Config {
     /// Publishes the values of the rollout to all readers.
     ///
     /// # Errors
-    /// [`FailedPrecondition`](ErrorKind::FailedPrecondition) without a rollout; otherwise as for [`Publish::commit`].
+    /// [`FailedPrecondition`](ErrorKind::FailedPrecondition) without a rollout, or if it has failed; otherwise as for
+    /// [`Publish::commit`].
     pub async fn promote(&self, message: &str) -> Result<Release> {
         self.publish().message(message).perform(Action::Promote).await
     }
@@ -300,7 +301,10 @@ fn new_states(
     kind: ReleaseKind,
     items: &Items,
 ) -> Vec<(Track, Option<Bytes>)> {
-    let pending = || Bytes::from(ledger::encode(&Findings::default()));
+    // The new release may keep the values that a health check has yet to pass.
+    let needs_check = Track::ALL.iter().any(|track| Findings::read(snapshot.state_key(*track)).needs_check);
+    let pending = || Bytes::from(ledger::encode(&Findings { needs_check, ..Findings::default() }));
+
     let main_items = if kind == ReleaseKind::Rollout { &snapshot.items } else { items };
     let is_stable = snapshot.ledger.has_items(head.stable, main_items);
     head.items = ledger::items_digest(main_items);
@@ -919,6 +923,11 @@ impl Publish {
             Action::Revert(revision) if !is_newest(revision) => return Err(conflict()),
             Action::Revert(_) if last_is_abort => {
                 return Err(self.config.refusal("an abort cannot be taken back, start the rollout again"));
+            }
+            Action::Promote if snapshot.verdict(Track::Rollout).state == ReleaseState::Failed => {
+                return Err(self
+                    .config
+                    .refusal("the rollout has failed; abort it, or run config retry first"));
             }
             Action::Promote if has_rollout => {
                 return end_rollout(ReleaseKind::Promote, snapshot.items_with_staged());
