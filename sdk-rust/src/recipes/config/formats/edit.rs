@@ -38,9 +38,23 @@ pub(crate) fn set(path: &str, bytes: &[u8], position: &Position, text: &str) -> 
     }
 
     let gap = editor.item.gap(&slot.span);
-    let spellings = editor.spellings(slot, text);
-    let mut edits = spellings.iter().filter_map(|new| editor.splice(&slot.span, &format!("{gap}{new}")));
-    edits.find(|edited| editor.is_only_set(edited, text))
+    let comment = editor.block_comment(slot);
+    for new in editor.spellings(slot, text) {
+        let edited = editor.splice(&slot.span, &format!("{gap}{new}{comment}"))?;
+        if !editor.is_only_set(&edited, text) {
+            continue;
+        }
+
+        if slot.value.is_literal && new.starts_with('"') && !position.get(&editor.documents)?.is_null() {
+            tracing::warn!(
+                item = path,
+                value = position.pointer,
+                "the value needs quotes, so it is a string from now on; publish the whole item to undo that"
+            );
+        }
+        return Some(edited);
+    }
+    None
 }
 
 /// Returns the item without the value at `position`; `None` if that value cannot be removed alone.
@@ -91,6 +105,16 @@ impl<'a> Editor<'a> {
 
         let probe = documents(self.item.path, &numbered)?;
         self.item.slots.get(slots::number_in(self.position.get(&probe)?)?)
+    }
+
+    /// Returns the comment in a YAML block's header, as in `| # why`, which lies within the slot.
+    fn block_comment(&self, slot: &Slot) -> &str {
+        let old = self.item.text.get(slot.span.clone()).unwrap_or_default();
+        let header = old.split(LINE_BREAKS).next().unwrap_or_default();
+        match header.find(BLANKS) {
+            Some(start) if self.is_yaml() && header.starts_with(['|', '>']) => &header[start..],
+            _ => "",
+        }
     }
 
     /// Returns the ways to write `text` into `slot`, beginning with the style of the old value.

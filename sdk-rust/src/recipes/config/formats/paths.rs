@@ -538,6 +538,7 @@ mod tests {
             ("_.yaml", "a.b: 'x'", "a.b", Some("2"), "a.b: '2'"),
             ("_.yaml", "a: se", "a", Some("no"), "a: \"no\""),
             ("_.yaml", "a: \"folkmoot-age-literal:x\"", "a", Some("2"), "a: 2"),
+            ("_.yaml", "a: |- # c\n  x # y\nb: 1", "a", Some("z"), "a: \"z\" # c\nb: 1"),
             ("_.yaml", "a: on", "a", Some("off"), "a: off"),
             ("_.yaml", "a: x", "a", Some("1\nb: 2"), "a: \"1\\u000ab: 2\""),
             ("_.yaml", "a: # c\nb:", "a", Some("1"), "a: 1 # c\nb:"),
