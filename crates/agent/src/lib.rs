@@ -13,23 +13,20 @@
 
 pub mod catalog;
 pub mod checks;
+pub mod consul;
 pub mod definition;
 pub mod dns;
-pub mod filter;
 
 mod config;
 mod details;
 mod disk;
 mod error;
-mod http;
 mod journal;
-mod kv;
 mod limits;
 mod listener;
 mod local;
 mod metrics;
 mod os;
-mod outside;
 mod xds;
 
 use std::net::SocketAddr;
@@ -42,6 +39,7 @@ use tokio::task::JoinSet;
 use self::catalog::{Catalog, Hold};
 use self::checks::Targets;
 pub use self::config::Config;
+use self::consul::http;
 use self::disk::DataDir;
 pub use self::error::{Error, Result};
 use self::listener::Listener;

@@ -1,6 +1,6 @@
 //! The agent's parser and evaluator of Consul's filter expressions.
 
-use folkmoot_agent::filter::{Filter, shape};
+use folkmoot_agent::consul::filter::{Filter, shape};
 use serde_json::json;
 
 /// An expression and its negation never have the same result.

@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 
 use folkmoot_client::KeyValue;
 
-use crate::kv::history::{History, below};
-use crate::kv::layout::{Entry, is_reserved};
+use crate::consul::kv::history::{History, below};
+use crate::consul::kv::layout::{Entry, is_reserved};
 use crate::limits::LIGHT_BYTES;
 
 /// Size of a key in a response, without its name and its value.
@@ -141,7 +141,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::kv::history::HISTORY_BYTES_MAX;
+    use crate::consul::kv::history::HISTORY_BYTES_MAX;
 
     fn kv(name: &str, mod_revision: i64) -> KeyValue {
         KeyValue { key: name.to_owned().into(), mod_revision, ..KeyValue::default() }

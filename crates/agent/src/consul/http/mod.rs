@@ -45,9 +45,9 @@ use self::render::{Format, NodePart, Read};
 use self::scopes::Scopes;
 use self::selection::FilterText;
 use crate::catalog::{Catalog, Namespace, View};
+use crate::consul::filter::Predicate;
 use crate::definition::node::{NODE_FROM_API, is_node};
 use crate::definition::{Check, Definition, Fields, outside};
-use crate::filter::Predicate;
 use crate::limits::{Account, Charge, Owner, STRING_BYTES, Turns, Width, family};
 use crate::listener::Listener;
 use crate::local::LocalServices;
@@ -86,7 +86,7 @@ pub struct Api {
     client: Client,
     keys: watch::Sender<keys::Keys>,
     /// `None` without `--kv-writes`.
-    kv: Option<crate::kv::Store>,
+    kv: Option<crate::consul::kv::Store>,
     bodies: Arc<Bodies>,
     consistent_reads: Turns,
     changes: Turns,
@@ -276,7 +276,7 @@ async fn read_body(mut body: Incoming, bytes_max: usize, charge: &mut Charge) ->
 impl Api {
     pub fn new(config: Config, client: Client, catalog: Catalog, local: Arc<LocalServices>) -> Result<Self> {
         let access = Access::new(&config)?;
-        let kv = crate::kv::Store::new(&config, &client, &local);
+        let kv = crate::consul::kv::Store::new(&config, &client, &local);
         Ok(Self {
             config,
             catalog,

@@ -11,8 +11,8 @@ use super::agent::member;
 use super::rows::{self, CheckList, Rows};
 use super::selection::WantedMeta;
 use crate::catalog::{Entry, Service, View, nodes, repeated_bytes};
+use crate::consul::filter::Predicate;
 use crate::details::{node_name, own_attributes};
-use crate::filter::Predicate;
 use crate::local::local_id;
 
 /// Limit of the [`repeated_bytes`] in one response. Beyond it, the heaviest services show one check for each instance.

@@ -7,9 +7,9 @@ use super::query::Params;
 use super::render::{Format, NodePart};
 use super::rows::Rows;
 use crate::catalog::Entry;
+use crate::consul::filter::shape::{self, Shape};
+use crate::consul::filter::{Filter, Predicate};
 use crate::definition::node::Meta;
-use crate::filter::shape::{self, Shape};
-use crate::filter::{Filter, Predicate};
 use crate::limits::{Account, Buffer};
 use crate::{Error, Result};
 

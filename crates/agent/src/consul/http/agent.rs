@@ -11,7 +11,7 @@ use super::rows::{Check, CheckList, Rows, node_id};
 use super::selection::FilterText;
 use super::{Api, JSON, Response, TEXT, document, render, respond, unknown};
 use crate::checks::severity;
-use crate::filter::{Predicate, shape};
+use crate::consul::filter::{Predicate, shape};
 use crate::limits::Account;
 use crate::local::LocalServices;
 use crate::{Error, Result};

@@ -10,10 +10,10 @@ use super::kv::row;
 use super::query::Params;
 use super::scopes::Scopes;
 use super::{Api, JSON, Response, document, render, respond};
+use crate::consul::kv::SESSIONS_MAX;
+use crate::consul::kv::layout::{RESERVED, is_reserved};
+use crate::consul::kv::operations::{Operation, Refusal, Verb};
 use crate::definition::Fields;
-use crate::kv::SESSIONS_MAX;
-use crate::kv::layout::{RESERVED, is_reserved};
-use crate::kv::operations::{Operation, Refusal, Verb};
 use crate::limits::Account;
 use crate::{Error, Result};
 

@@ -11,10 +11,10 @@ use super::fresh::{FreshQuery, LastChange, with_index};
 use super::query::{Blocking, Params};
 use super::scopes::Scopes;
 use super::{Api, JSON, Response, document, render, respond, unknown};
+use crate::consul::kv::layout::{Behavior, Folder, LOCK_DELAY_DEFAULT, NODE_CHECK, Session, decode, encode};
+use crate::consul::kv::snapshot::{Selection, Snapshot};
+use crate::consul::kv::{Caller, Changes, Store};
 use crate::definition::{Fields, parse_duration};
-use crate::kv::layout::{Behavior, Folder, LOCK_DELAY_DEFAULT, NODE_CHECK, Session, decode, encode};
-use crate::kv::snapshot::{Selection, Snapshot};
-use crate::kv::{Caller, Changes, Store};
 use crate::limits::{Account, Owner, family};
 use crate::{Error, Result};
 

@@ -10,9 +10,9 @@ use super::query::Params;
 use super::scopes::Scopes;
 use super::{Api, STEP_TIME_MAX, is_this_host};
 use crate::catalog::{Namespace, View, is_service_name};
+use crate::consul::outside::Writer;
 use crate::definition::outside::{Change, Request};
 use crate::limits::{Account, Owner, family};
-use crate::outside::Writer;
 use crate::{Error, Result};
 
 /// Time for which a request waits for the nodes after a start.

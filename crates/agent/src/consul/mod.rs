@@ -1,0 +1,8 @@
+//! Consul's HTTP API: the adapter beside `dns` and `xds`, with the features that exist only for Consul's clients.
+
+pub mod filter;
+
+pub(crate) mod http;
+
+mod kv;
+mod outside;
