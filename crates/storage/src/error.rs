@@ -8,8 +8,6 @@ use folkmoot_core::error::Fatal;
 use folkmoot_core::types::ClusterId;
 use folkmoot_core::wal::{ChainError, WalError};
 
-use crate::engine::{EngineKind, is_damage};
-
 /// The ways out if a member's data is lost.
 const REPLACE: &str = "remove this member and add it again with an empty data directory, or restore a backup";
 
@@ -252,16 +250,16 @@ pub enum StorageError {
         /// The engine's directory.
         path: PathBuf,
         /// The engine of the database.
-        found: EngineKind,
+        found: &'static str,
         /// The configured engine.
-        expected: EngineKind,
+        expected: &'static str,
     },
     /// This program was built without the engine.
     #[error(
         "storage engine is not part of this build; use a build with default features to serve or convert the data: \
          engine={0}"
     )]
-    EngineMissing(EngineKind),
+    EngineMissing(&'static str),
     /// The snapshot is a RocksDB checkpoint, but the receiver uses a different engine. The sender matches on this
     /// error's text, so the text must not change.
     #[error("snapshot has the format of another storage engine, send an archive")]
@@ -422,4 +420,13 @@ impl<T> IoContext<T> for io::Result<T> {
     fn context(self, action: &'static str, path: &Path) -> Result<T, StorageError> {
         self.map_err(|source| StorageError::io(action, path, source))
     }
+}
+
+/// Returns whether an engine's message means that stored bytes are wrong, missing or unreadable. A failed write is not
+/// damage.
+pub fn is_damage(message: &str) -> bool {
+    const ROCKSDB: [&str; 3] = ["Corruption", "No such file", "While pread"];
+    const REDB: [&str; 4] =
+        ["corrupted", "invalid data", "failed to fill whole buffer", "unexpected end of file"];
+    ROCKSDB.iter().chain(&REDB).any(|sign| message.contains(sign))
 }

@@ -9,8 +9,10 @@ use folkmoot_harness::SmallDisk;
 
 use crate::data_dir::tests::start;
 use crate::engine::rocks::RocksEngine;
+use crate::engine::{EngineKind, EngineOptions};
+use crate::error::StorageError;
 use crate::snapshot::tests::{applied, make, write_entry};
-use crate::{EngineKind, EngineOptions, StorageError, engine, snapshot};
+use crate::{engine, snapshot};
 
 const DISK_BYTES: u64 = 64 << 20;
 

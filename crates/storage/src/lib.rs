@@ -17,6 +17,7 @@ pub mod engine;
 pub mod error;
 pub mod etcd;
 pub mod machine;
+pub mod restore;
 pub mod snapshot;
 pub mod store;
 pub mod thread;
@@ -27,6 +28,8 @@ mod files;
 #[cfg(test)]
 mod full_disk_tests;
 mod os;
+#[cfg(test)]
+mod store_tests;
 mod text;
 
 pub use data_dir::{CreateOptions, DataDir, DirIdentity, Marker, Origin, RecordFile};

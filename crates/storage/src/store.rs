@@ -181,7 +181,10 @@ fn read_log(
 }
 
 fn log_options(dir: &DataDir) -> WalOptions {
-    WalOptions { segment_bytes: crate::DiskSpace::step_bytes(&dir.wal_dir()), ..WalOptions::default() }
+    WalOptions {
+        segment_bytes: crate::disk_space::DiskSpace::step_bytes(&dir.wal_dir()),
+        ..WalOptions::default()
+    }
 }
 
 /// Opens a store with an empty, temporary database, and leaves the damaged files as they are. If the log is damaged, it

@@ -11,7 +11,8 @@ use folkmoot_core::lease;
 use folkmoot_core::mvcc::copy::{Change, describes_history};
 use folkmoot_core::node::is_restored_row;
 use folkmoot_core::types::LeaseId;
-use folkmoot_storage::archive::{RestoreOptions, RestoreRow, Rewrite, RowSource as _, read_archive};
+use folkmoot_storage::archive::{RestoreRow, Rewrite, RowSource as _, read_archive};
+use folkmoot_storage::restore::RestoreOptions;
 use folkmoot_storage::{CreateOptions, DataDir, Origin, StorageError, store};
 use sha2::{Digest as _, Sha256};
 

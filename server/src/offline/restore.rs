@@ -14,8 +14,9 @@ use folkmoot_core::cluster::rows;
 use folkmoot_core::env::{Engine as _, Family, MemoryEngine, WriteBatch};
 use folkmoot_core::node::{Bootstrap, bootstrap_restored, is_restored_row};
 use folkmoot_core::types::ClusterId;
-use folkmoot_storage::archive::{self, RestoreOptions, RestoreRow, Rewrite};
+use folkmoot_storage::archive::{RestoreRow, Rewrite};
 use folkmoot_storage::etcd::Import;
+use folkmoot_storage::restore::RestoreOptions;
 use folkmoot_storage::{CreateOptions, DataDir, Origin, StorageError, store};
 use sha2::{Digest as _, Sha256};
 
@@ -111,7 +112,7 @@ pub fn restore_from(
         let mut warnings = source.warnings.clone();
         let is_archive = source.header.is_some();
         if is_archive {
-            archive::restore(&source.file, &config.data_dir, options, rewrite)?;
+            folkmoot_storage::restore::restore(&source.file, &config.data_dir, options, rewrite)?;
         } else {
             warnings.extend(import(&source, &config.data_dir, options, rewrite, follow)?);
         }

@@ -15,14 +15,13 @@
 //! block of another archive is rejected. Column families and keys are in ascending order.
 //!
 //! The server appends the SHA-256 digest of the archive to the stream; `etcdctl snapshot save` checks only that
-//! `size % 512 == 32`. [`verify_archive`] and [`restore()`] check the digest if it is there.
+//! `size % 512 == 32`. [`verify_archive`] and `restore` check the digest if it is there.
 //!
-//! This module does not interpret the rows. The caller of [`restore()`] rewrites the few that must change.
+//! This module does not interpret the rows. The caller of `restore` rewrites the few that must change.
 
 mod read;
-mod restore;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 mod write;
 
 use bytes::BufMut as _;
@@ -34,8 +33,7 @@ use folkmoot_core::wal::LogPoint;
 
 pub use read::read_archive;
 pub use read::verify_archive;
-pub(crate) use restore::load_file;
-pub use restore::{RestoreOptions, RestoreRow, Rewrite, restore};
+pub(crate) use read::{ArchiveReader, Block, Part};
 pub use write::write_archive;
 pub(crate) use write::write_rows;
 
@@ -186,3 +184,22 @@ fn padding_bytes(offset: u64) -> usize {
     let over = usize::try_from(offset % ALIGNMENT_BYTES as u64).expect("below 512");
     (ALIGNMENT_BYTES - over) % ALIGNMENT_BYTES
 }
+
+/// Argument of the `rewrite` callback of a restore.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum RestoreRow<'a> {
+    /// A row of [`Family::Sys`] or [`Family::Meta`]. It is restored only if the callback adds it to the batch.
+    Row {
+        /// The family.
+        family: Family,
+        /// The row's key.
+        key: &'a [u8],
+        /// The row's value.
+        value: &'a [u8],
+    },
+    /// There are no more rows. The callback can now add rows of its own.
+    End,
+}
+
+/// The `rewrite` callback of a restore. An error aborts the restore.
+pub type Rewrite<'a> = dyn FnMut(RestoreRow<'_>, &mut WriteBatch) -> Result<(), String> + 'a;

@@ -45,7 +45,7 @@ pub fn read_archive<E: From<StorageError>>(
 }
 
 /// Reads an archive block by block.
-pub(super) struct ArchiveReader<R> {
+pub(crate) struct ArchiveReader<R> {
     reader: R,
     digest: Sha256,
     offset: u64,
@@ -57,13 +57,13 @@ pub(super) struct ArchiveReader<R> {
     last: Option<(Family, Vec<u8>)>,
 }
 
-pub(super) enum Part {
+pub(crate) enum Part {
     Block(Block),
     End(ArchiveSummary),
 }
 
 /// A checksum-verified block of rows from one column family.
-pub(super) struct Block {
+pub(crate) struct Block {
     pub family: Family,
     rows: u32,
     payload: Vec<u8>,

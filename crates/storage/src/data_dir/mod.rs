@@ -43,9 +43,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use folkmoot_core::types::{ClusterId, MemberId};
 use folkmoot_core::wal::Identity;
 
+use crate::engine::check_has_database;
 use crate::error::StorageError;
 use crate::files;
-use crate::snapshot;
 use crate::text::{self, Fields};
 pub use create::{CreateOptions, Origin};
 use engines::EngineNumber;
@@ -293,7 +293,7 @@ impl DataDir {
     /// the next start will find: the member must stop.
     pub fn install_engine(&self, staged: &Path) -> Result<PathBuf, StorageError> {
         let mut engine = self.engine.lock().expect("nothing panics while it is held");
-        snapshot::check_has_database(staged)?;
+        check_has_database(staged)?;
 
         let number = engines::next_number(&self.path, *engine);
         // The last argument is a hook that runs before each step. It has nothing to do here.

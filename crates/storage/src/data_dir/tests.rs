@@ -231,25 +231,6 @@ fn a_directory_of_an_older_format_is_refused_and_untouched() {
     }
 }
 
-#[test]
-fn a_store_with_an_older_entry_format_is_refused_and_untouched() {
-    let dir = tempfile::tempdir().expect("temp dir");
-    let fill = |engine: &dyn crate::Database| {
-        crate::snapshot::tests::write_entry(engine, 0);
-        let mut rows = folkmoot_core::env::WriteBatch::new();
-        folkmoot_core::cluster::rows::put_entry_format(&mut rows, 3);
-        engine.write(&rows).expect("write");
-        Ok(())
-    };
-    crate::store::create(dir.path(), NEW, crate::EngineKind::Memory, fill).expect("create");
-    let before = snapshot(dir.path());
-
-    let data = DataDir::open(dir.path(), None).expect("lock");
-    let error = crate::CheckedStore::read(data, Default::default()).err().expect("older").to_string();
-    assert!(error.contains("format=3 oldest_readable=6"), "{error}");
-    assert_eq!(snapshot(dir.path()), before);
-}
-
 /// Creates a directory that looks like a complete database. Each of its files contains `name`.
 fn stage(data: &DataDir, name: &str) -> PathBuf {
     let staged = data.snap_dir().join(name);

@@ -164,28 +164,6 @@ mod tests {
     }
 
     #[test]
-    fn a_volume_that_is_not_mounted_is_reported() {
-        let dir = tempfile::tempdir().expect("temp dir");
-        let data = dir.path().join("data");
-        let wal = dir.path().join("wal");
-        let fill = |engine: &dyn crate::Database| {
-            crate::snapshot::tests::write_entry(engine, 0);
-            Ok(())
-        };
-        let options = CreateOptions { wal_dir: Some(&wal), ..NEW };
-        crate::store::create(&data, options, crate::EngineKind::Memory, fill).expect("create");
-        fs::remove_dir_all(wal.join("3e")).expect("remove");
-        for wal_dir in [Some(wal.as_path()), None] {
-            let read = crate::CheckedStore::read(open(&data, wal_dir).expect("lock"), Default::default());
-            let error = read.err().expect("has no log");
-            assert!(
-                matches!(&error, StorageError::Missing { path, .. } if path.ends_with("wal/3e")),
-                "{error}"
-            );
-        }
-    }
-
-    #[test]
     fn the_log_of_another_member_is_left_untouched() {
         let dir = tempfile::tempdir().expect("temp dir");
         let wal = dir.path().join("wal");

@@ -54,7 +54,7 @@ impl EngineKind {
     /// Fails with `EngineMissing` if this build lacks the engine.
     pub fn check_built(self) -> Result<(), StorageError> {
         match self {
-            Self::RocksDb if !cfg!(feature = "rocksdb") => Err(StorageError::EngineMissing(self)),
+            Self::RocksDb if !cfg!(feature = "rocksdb") => Err(StorageError::EngineMissing(self.name())),
             _ => Ok(()),
         }
     }

@@ -16,6 +16,7 @@ use parking_lot::{Mutex, RwLock};
 
 use super::{Database, EMPTY_BYTES, EngineKind, SPARE_BYTES, ViewCount, no_space};
 use crate::archive::{self, RowSource};
+use crate::engine::load::load_file;
 use crate::error::{IoContext, StorageError};
 use crate::files;
 
@@ -53,7 +54,7 @@ impl MapEngine {
             return Ok(engine);
         }
 
-        match archive::load_file(&file, &engine) {
+        match load_file(&file, &engine) {
             Err(StorageError::Archive { reason, .. } | StorageError::ArchiveRead { reason, .. }) => {
                 Err(StorageError::EngineDamaged { path: file, reason })
             }

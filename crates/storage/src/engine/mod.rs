@@ -5,6 +5,7 @@
 
 mod btree;
 mod kind;
+pub(crate) mod load;
 mod memory;
 mod options;
 mod overlay;
@@ -164,7 +165,11 @@ pub(crate) fn make_writable(
 fn check_kind(path: &Path, found: EngineKind, expected: Option<EngineKind>) -> Result<(), StorageError> {
     found.check_built()?;
     match expected.filter(|kind| *kind != found) {
-        Some(expected) => Err(StorageError::WrongEngine { path: path.to_owned(), found, expected }),
+        Some(expected) => Err(StorageError::WrongEngine {
+            path: path.to_owned(),
+            found: found.name(),
+            expected: expected.name(),
+        }),
         None => Ok(()),
     }
 }
@@ -200,15 +205,6 @@ pub fn is_no_space(error: &EngineError) -> bool {
     error.0.contains("No space left") || error.0.contains("NoSpace")
 }
 
-/// Returns whether an engine's message means that stored bytes are wrong, missing or unreadable. A failed write is not
-/// damage.
-pub fn is_damage(message: &str) -> bool {
-    const ROCKSDB: [&str; 3] = ["Corruption", "No such file", "While pread"];
-    const REDB: [&str; 4] =
-        ["corrupted", "invalid data", "failed to fill whole buffer", "unexpected end of file"];
-    ROCKSDB.iter().chain(&REDB).any(|sign| message.contains(sign))
-}
-
 /// Returns whether an engine's message reports a failed system call.
 pub(crate) fn is_system_error(message: &str) -> bool {
     message.contains("IO error") || message.contains("os error")
@@ -236,5 +232,16 @@ impl ViewCount {
     fn get(&self) -> u64 {
         // One reference is the engine's own.
         Arc::strong_count(&self.0) as u64 - 1
+    }
+}
+
+/// Fails unless the snapshot in `dir` contains a database. Otherwise, opening the engine would silently create an empty one.
+pub(crate) fn check_has_database(dir: &Path) -> Result<(), StorageError> {
+    match EngineKind::of_dir(dir) {
+        Some(_) => Ok(()),
+        None => Err(StorageError::SnapshotDamaged {
+            dir: dir.to_owned(),
+            reason: "database is missing or incomplete".into(),
+        }),
     }
 }

@@ -192,7 +192,7 @@ impl<'a> Import<'a> {
         self.builder.etcd_hash(engine, compact_revision).map_err(refused)
     }
 
-    /// Writes the remaining rows, and returns the warnings. `rewrite` works as in [`crate::archive::restore`].
+    /// Writes the remaining rows, and returns the warnings. `rewrite` works as in [`crate::restore::restore`].
     pub fn finish(mut self, rewrite: &mut Rewrite<'_>) -> Result<Vec<String>, StorageError> {
         let leases = self.complete_leases();
         if self.has_encrypted_values {

@@ -20,7 +20,8 @@ use folkmoot_core::env::{Family, ScanStep, WriteBatch};
 use folkmoot_core::types::{ClusterId, LogIndex};
 
 use crate::archive::{self, RowSource};
-use crate::engine::{self, Database, EngineKind, EngineOptions, write_error};
+use crate::engine::load::load_file;
+use crate::engine::{self, Database, EngineKind, EngineOptions, check_has_database, write_error};
 use crate::error::{IoContext, StorageError};
 use crate::files;
 
@@ -80,7 +81,7 @@ fn open_checkpoint(dir: &Path) -> Result<Box<dyn Database>, StorageError> {
     #[cfg(feature = "rocksdb")]
     return Ok(Box::new(engine::rocks::RocksEngine::open_read_only(dir, SMALL)?));
     #[cfg(not(feature = "rocksdb"))]
-    Err(StorageError::EngineMissing(EngineKind::RocksDb))
+    Err(StorageError::EngineMissing(EngineKind::RocksDb.name()))
 }
 
 /// Verifies the snapshot in `dir`, and turns it into a database for the engine `kind`. Returns its applied log
@@ -97,7 +98,7 @@ pub fn receive(dir: &Path, cluster: ClusterId, kind: EngineKind) -> Result<Appli
         }
 
         let engine = engine::open(dir, Some(kind), EngineOptions::default())?;
-        archive::load_file(&archive, &*engine).map_err(|error| as_damage(dir, error))?;
+        load_file(&archive, &*engine).map_err(|error| as_damage(dir, error))?;
         files::remove(&archive)?;
         engine.flush().map_err(|error| write_error(dir, error))?;
         check_usable(&*engine, dir)?
@@ -145,14 +146,6 @@ pub fn mark_installed(dir: &Path, index: LogIndex, disk_id: u64) -> Result<(), S
     batch.put(Family::Meta, INSTALLED_KEY, &index.0.to_le_bytes());
     batch.put(Family::Meta, crate::store::DISK_KEY, &disk_id.to_le_bytes());
     engine.write(&batch).and_then(|()| engine.flush()).map_err(|error| write_error(dir, error))
-}
-
-/// Fails unless `dir` contains a database. Without this check, opening the engine would silently create an empty one.
-pub(crate) fn check_has_database(dir: &Path) -> Result<(), StorageError> {
-    match EngineKind::of_dir(dir) {
-        Some(_) => Ok(()),
-        None => Err(damaged(dir, "database is missing or incomplete".into())),
-    }
 }
 
 /// Checks that this version can serve the rows and the entries of a received snapshot. Returns its applied log position.

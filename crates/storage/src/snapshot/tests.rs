@@ -6,8 +6,8 @@ use folkmoot_core::raft::ConfState;
 use folkmoot_core::types::{MemberId, Term};
 
 use super::*;
-use crate::EngineSlot;
 use crate::data_dir::tests::start;
+use crate::engine::EngineSlot;
 use crate::engine::rocks::RocksEngine;
 
 pub(crate) const CLUSTER: ClusterId = ClusterId(0xc1);

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use folkmoot_core::scrub::{self, Damage, Digest, End, Part, Slice};
 use folkmoot_core::types::MemberId;
-use folkmoot_storage::engine::is_damage;
+use folkmoot_storage::error::is_damage;
 use rand::seq::SliceRandom as _;
 use tokio::sync::mpsc::{Receiver, Sender};
 use tokio::time::{Instant, timeout_at};

@@ -7,7 +7,7 @@ use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, Cache, DBCompressionType, LogLevel, Options, WriteBufferManager,
 };
 
-use crate::DiskSpace;
+use crate::disk_space::DiskSpace;
 use crate::engine::EngineOptions;
 
 const KIB: usize = 1 << 10;
