@@ -15,50 +15,26 @@
 //!
 //! The `allowance` is the byte 63, followed by [`Command::allowance_bytes`] as a `uv`.
 //!
-//! # Mixed versions
-//!
-//! There is one format so far. [`ENTRY_FORMAT`] increases when a release extends it, or changes the rows that a command
-//! writes. A member halts at a command that it cannot read, so members reject the commands of a newer format with
-//! `NotFinalized` until the cluster has agreed on that format ([`Kind::EntryFormat`]). An operator starts that agreement
-//! by finalizing the upgrade. Until then, a release must write nothing that the previous one cannot read: no entry, no
-//! row, no file and no backup. See `docs/decisions/0062-finalize.md`.
+//! [`crate::format`] has the rules for changing this format.
 //!
 //! Decoding never panics: any bytes give an [`Entry`] or a [`Fatal::Entry`].
 
 use std::net::IpAddr;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use prost::encoding::{DecodeContext, decode_key, skip_field};
 
 use crate::auth::{Caller, Identity};
-use crate::codec::kv::peek_put_prev_kv;
 use crate::error::Fatal;
 use crate::limits;
 use crate::stamp::{TIME_BYTES, get_address, put_address};
 use crate::types::MemberId;
+use crate::varint::{get_bytes, get_uv, put_bytes, put_uv};
 
 /// Version of the layout of entries.
 pub const ENTRY_VERSION: u8 = 1;
 /// Version of an entry that ends with a time.
 const ENTRY_VERSION_WITH_TIME: u8 = 2;
-
-/// Newest entry format that this build can read.
-pub const ENTRY_FORMAT: u64 = 6;
-/// Oldest entry format that this build can read. Lower numbers belong to builds that were never released.
-pub const ENTRY_FORMAT_MIN: u64 = 6;
-
-static NEWEST_ENTRY_FORMAT: AtomicU64 = AtomicU64::new(ENTRY_FORMAT);
-
-/// Returns the newest entry format that this process accepts. Outside tests of upgrades, that is [`ENTRY_FORMAT`].
-pub fn newest_entry_format() -> u64 {
-    NEWEST_ENTRY_FORMAT.load(Ordering::Relaxed)
-}
-
-/// Makes this process act as a later release, whose format differs only in its number. Call it before a store is opened.
-#[doc(hidden)]
-pub fn pretend_next_format() {
-    NEWEST_ENTRY_FORMAT.store(ENTRY_FORMAT + 1, Ordering::Relaxed);
-}
 
 /// Flag in the `kind` byte, set if the command carries a caller.
 const HAS_CALLER: u8 = 0x80;
@@ -384,45 +360,18 @@ fn get_caller(buf: &mut Bytes) -> Option<Caller> {
     }
 }
 
-/// Appends a length-prefixed byte string.
-pub fn put_bytes(buf: &mut impl BufMut, bytes: &[u8]) {
-    put_uv(buf, bytes.len() as u64);
-    buf.put_slice(bytes);
-}
-
-/// Reads a length-prefixed byte string as a slice of `buf`; `None` if it is truncated.
-pub fn get_bytes(buf: &mut Bytes) -> Option<Bytes> {
-    let length = usize::try_from(get_uv(buf)?).ok().filter(|length| *length <= buf.len())?;
-    Some(buf.split_to(length))
-}
-
-/// Appends an unsigned LEB128 integer.
-pub fn put_uv(buf: &mut impl BufMut, mut value: u64) {
-    while value >= 0x80 {
-        buf.put_u8((value as u8) | 0x80);
-        value >>= 7;
-    }
-    buf.put_u8(value as u8);
-}
-
-/// Reads an unsigned LEB128 integer of at most ten bytes; `None` if it is truncated or exceeds 64 bits.
-pub fn get_uv(buf: &mut impl Buf) -> Option<u64> {
-    let mut value = 0u64;
-    for shift in (0..64).step_by(7) {
-        if !buf.has_remaining() {
-            return None;
-        }
-        let byte = buf.get_u8();
-        let bits = u64::from(byte & 0x7f);
-        if shift == 63 && bits > 1 {
-            return None;
-        }
-        value |= bits << shift;
-        if byte & 0x80 == 0 {
-            return Some(value);
+/// Returns whether an encoded put has the field `prev_kv`, without decoding the other fields.
+fn peek_put_prev_kv(mut body: &[u8]) -> bool {
+    const PREV_KV_FIELD: u32 = 4;
+    while !body.is_empty()
+        && let Ok((field, wire_type)) = decode_key(&mut body)
+        && skip_field(wire_type, field, &mut body, DecodeContext::default()).is_ok()
+    {
+        if field == PREV_KV_FIELD {
+            return true;
         }
     }
-    None
+    false
 }
 
 #[cfg(test)]

@@ -227,7 +227,7 @@ pub enum Fatal {
     #[error(
         "data has an entry format that this version no longer reads; save a backup with the version that wrote it \
          ('folkmoot snapshot save'), and restore that with this one: format={format} oldest_readable={oldest}",
-        oldest = crate::command::ENTRY_FORMAT_MIN
+        oldest = crate::format::ENTRY_FORMAT_MIN
     )]
     OlderFormat {
         /// The format found.
@@ -237,7 +237,7 @@ pub enum Fatal {
     #[error(
         "data has the entry format of a newer version; start that version, or restore a backup from before the \
          upgrade: format={format} newest_readable={newest}",
-        newest = crate::command::newest_entry_format()
+        newest = crate::format::newest_entry_format()
     )]
     NewerFormat {
         /// The format found.

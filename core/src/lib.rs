@@ -18,6 +18,7 @@ pub mod command;
 pub mod env;
 pub mod error;
 pub mod event;
+pub mod format;
 pub mod lease;
 pub mod limits;
 pub mod mutant;
@@ -29,3 +30,6 @@ pub mod stamp;
 pub mod types;
 pub mod wal;
 pub mod watch;
+
+mod reply;
+mod varint;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use bytes::{Buf, BufMut};
 
-use crate::command::{get_uv, put_uv};
+use crate::varint::{get_uv, put_uv};
 
 /// Size of an encoded time. It lasts until the year 10889.
 pub(crate) const TIME_BYTES: usize = 6;

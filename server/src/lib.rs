@@ -31,7 +31,7 @@ mod upkeep;
 
 pub use config::Config;
 #[doc(hidden)]
-pub use folkmoot_core::command::pretend_next_format;
+pub use folkmoot_core::format::pretend_next_format;
 pub use folkmoot_core::limits::RECOVERY_REVISION_BUMP;
 pub use folkmoot_storage::archive::{ArchiveSummary, verify_archive};
 pub use folkmoot_storage::{DataDir, EngineKind, etcd};

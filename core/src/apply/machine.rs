@@ -9,15 +9,16 @@ use super::observer::ApplyObserver;
 use crate::auth::{self, Auth, AuthReader, Call, Caller, Identity};
 use crate::cluster::{self, Alarm, Alarms, Members};
 use crate::codec::{self, cluster::AlarmAction};
-use crate::command::{Command, ENTRY_FORMAT_MIN, Entry, Kind};
+use crate::command::{Command, Entry, Kind};
 use crate::env::{Engine, Family, RowChange, WriteBatch};
 use crate::error::{Error, Failure, Fatal};
 use crate::event::EventBatch;
+use crate::format::ENTRY_FORMAT_MIN;
 use crate::lease::{self, Leases};
 use crate::mutant::mutant;
 use crate::mvcc::{self, Rows, Store};
-use crate::node::Reply;
 use crate::raft::{CommittedEntry, ConfState, MembershipChange, membership_payload};
+use crate::reply::Reply;
 use crate::stamp::Stamp;
 use crate::types::{LeaseId, LogIndex, MemberId, Term};
 

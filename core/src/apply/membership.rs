@@ -8,8 +8,8 @@ use super::machine::{Effect, Machine};
 use crate::cluster::{Member, rows};
 use crate::error::{Error, Failure};
 use crate::mutant::mutant;
-use crate::node::Reply;
 use crate::raft::MembershipChange;
+use crate::reply::Reply;
 use crate::types::MemberId;
 
 impl Machine {

@@ -2,7 +2,7 @@
 
 use crate::command::Kind;
 use crate::error::Error;
-use crate::node::Reply;
+use crate::reply::Reply;
 use crate::types::LogIndex;
 
 /// Receives a report of each applied log entry and its commands. The methods return nothing, so an observer cannot

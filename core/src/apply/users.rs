@@ -8,7 +8,7 @@ use crate::auth::{self, Auth, AuthReader, Call, Caller, Change, Identity};
 use crate::codec::auth::Login;
 use crate::command::Kind;
 use crate::error::Error;
-use crate::node::Reply;
+use crate::reply::Reply;
 
 impl Machine {
     /// Returns the users, roles and permissions.

@@ -16,9 +16,9 @@ use bytes::{Buf, BufMut, Bytes};
 
 use super::state::{Access, Account};
 use super::{Auth, PasswordHash, Permission, Role, User};
-use crate::command::{get_bytes, get_uv, put_bytes, put_uv};
 use crate::env::{Engine, Family, WriteBatch, for_each_row};
 use crate::error::Fatal;
+use crate::varint::{get_bytes, get_uv, put_bytes, put_uv};
 
 const USER: &[u8] = b"user/";
 const ROLE: &[u8] = b"role/";

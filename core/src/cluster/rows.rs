@@ -7,10 +7,11 @@
 use bytes::{Buf, BufMut, Bytes};
 
 use super::{Alarm, AlarmKind, Alarms, Member, Members};
-use crate::command::{self, ENTRY_FORMAT_MIN, get_bytes, get_uv, put_bytes, put_uv};
 use crate::env::{Engine, Family, WriteBatch, for_each_row};
 use crate::error::Fatal;
+use crate::format::{ENTRY_FORMAT_MIN, newest_entry_format};
 use crate::types::MemberId;
+use crate::varint::{get_bytes, get_uv, put_bytes, put_uv};
 
 const MEMBER: &[u8] = b"member/";
 const REMOVED: &[u8] = b"removed/";
@@ -120,7 +121,7 @@ pub fn load_entry_format(engine: &dyn Engine) -> Result<u64, Fatal> {
 /// `OlderFormat` or `NewerFormat`. A newer format may derive other rows from the same commands.
 pub fn check_entry_format(engine: &dyn Engine) -> Result<(), Fatal> {
     let format = load_entry_format(engine)?;
-    if format > command::newest_entry_format() {
+    if format > newest_entry_format() {
         return Err(Fatal::NewerFormat { format });
     }
     Ok(())
@@ -284,8 +285,9 @@ mod tests {
     #[test]
     fn a_newer_entry_format_is_refused() {
         let engine = MemoryEngine::new();
-        let newer = command::ENTRY_FORMAT + 1;
-        let outcomes = [(command::ENTRY_FORMAT, Ok(())), (newer, Err(Fatal::NewerFormat { format: newer }))];
+        let newer = crate::format::ENTRY_FORMAT + 1;
+        let outcomes =
+            [(crate::format::ENTRY_FORMAT, Ok(())), (newer, Err(Fatal::NewerFormat { format: newer }))];
         for (format, outcome) in outcomes {
             let mut rows = WriteBatch::new();
             put_entry_format(&mut rows, format);

@@ -5,9 +5,10 @@ use folkmoot_proto::etcdserverpb as pb;
 use prost::Message as _;
 
 use crate::cluster::{Alarm, AlarmKind, Member};
-use crate::command::{Command, Kind, get_uv, put_uv};
+use crate::command::{Command, Kind};
 use crate::error::Fatal;
 use crate::types::MemberId;
+use crate::varint::{get_uv, put_uv};
 
 /// Byte after the member id of a removal that bars the member's peer URLs.
 const BARS_URLS: u8 = 1;

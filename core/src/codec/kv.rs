@@ -7,16 +7,17 @@
 use bytes::Bytes;
 use folkmoot_proto::etcdserverpb as pb;
 use prost::Message as _;
-use prost::encoding::{DecodeContext, decode_key, encoded_len_varint, key_len, skip_field};
+use prost::encoding::{encoded_len_varint, key_len};
 
 use super::event::key_value_to_wire;
-use crate::command::{Command, Kind, get_uv};
+use crate::command::{Command, Kind};
 use crate::error::Fatal;
 use crate::mvcc::{
     Compare, CompareOperand, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest,
     RangeResponse, RequestOp, ResponseOp, TxnRequest, TxnResponse,
 };
 use crate::types::KeyValue;
+use crate::varint::get_uv;
 
 fn unreadable(what: &str) -> Fatal {
     Fatal::Entry(format!("{what} command cannot be decoded"))
@@ -55,20 +56,6 @@ pub fn peek_put_key(body: &[u8]) -> Option<&[u8]> {
     let mut rest = body.strip_prefix(&[KEY_TAG])?;
     let length = usize::try_from(get_uv(&mut rest)?).ok()?;
     rest.get(..length)
-}
-
-/// Returns whether an encoded put has the field `prev_kv`, without decoding the other fields.
-pub fn peek_put_prev_kv(mut body: &[u8]) -> bool {
-    const PREV_KV_FIELD: u32 = 4;
-    while !body.is_empty()
-        && let Ok((field, wire_type)) = decode_key(&mut body)
-        && skip_field(wire_type, field, &mut body, DecodeContext::default()).is_ok()
-    {
-        if field == PREV_KV_FIELD {
-            return true;
-        }
-    }
-    false
 }
 
 /// Decodes a deletion.

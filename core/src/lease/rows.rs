@@ -6,10 +6,10 @@
 
 use bytes::Buf;
 
-use crate::command::{get_uv, put_uv};
 use crate::error::Fatal;
 use crate::limits::LEASE_TTL_MAX;
 use crate::types::{LeaseId, LogIndex};
+use crate::varint::{get_uv, put_uv};
 
 use super::Lease;
 

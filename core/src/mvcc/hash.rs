@@ -21,11 +21,11 @@ use hashbrown::HashMap;
 use super::gc;
 use super::reader::Reader;
 use super::rows::{self, Version};
-use crate::command::put_uv;
 use crate::env::{Engine, Family, ScanStep};
 use crate::error::{Error, Failure, Fatal};
 use crate::event::EventBatch;
 use crate::types::{LeaseId, Revision};
+use crate::varint::put_uv;
 
 /// A checksum of the history, with the revisions that it belongs to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

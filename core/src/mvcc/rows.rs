@@ -26,11 +26,11 @@ use std::ops::ControlFlow;
 
 use bytes::{Buf, Bytes};
 
-use crate::command::{get_uv, put_uv};
 use crate::env::{Engine, Family, ScanStep, WriteBatch};
 use crate::error::Fatal;
 use crate::stamp::Stamp;
 use crate::types::{KeyRange, LeaseId, Revision};
+use crate::varint::{get_uv, put_uv};
 
 pub(super) const TOMBSTONE: u8 = 1;
 const LEASE: u8 = 2;

@@ -9,9 +9,9 @@
 use crate::apply::meta::{Applied, load_installed, mark_installed};
 use crate::auth::rows::is_auth_row;
 use crate::cluster::{Member, rows};
-use crate::command::ENTRY_FORMAT_MIN;
 use crate::env::{Engine, WriteBatch};
 use crate::error::Fatal;
+use crate::format::ENTRY_FORMAT_MIN;
 use crate::raft::ConfState;
 use crate::types::{ClusterId, LogIndex, Term};
 use crate::wal::{LogPoint, Recovered};

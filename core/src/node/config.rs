@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::Condition;
-use crate::command::newest_entry_format;
+use crate::format::newest_entry_format;
 use crate::limits;
 use crate::types::{ClusterId, MemberId};
 

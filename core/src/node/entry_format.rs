@@ -11,8 +11,9 @@ use super::Node;
 use super::message::Message;
 use crate::auth::Caller;
 use crate::codec;
-use crate::command::{Command, ENTRY_FORMAT_MIN, add_time};
+use crate::command::{Command, add_time};
 use crate::error::{Error, Fatal};
+use crate::format::ENTRY_FORMAT_MIN;
 use crate::limits::USER_NAME_BYTES_MAX;
 use crate::raft::Role;
 use crate::types::{Instant64, MemberId};
@@ -151,8 +152,9 @@ mod tests {
     use super::super::{Input, NodeConfig, Reply};
     use super::*;
     use crate::cluster::rows::put_entry_format;
-    use crate::command::{ENTRY_FORMAT, Kind};
+    use crate::command::Kind;
     use crate::env::{Engine, WriteBatch};
+    use crate::format::ENTRY_FORMAT;
     use crate::stamp::Stamp;
 
     /// A format that exists only in these tests. It adds [`newer_command`].

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::lease_binding::{Disconnects, Renewal};
+use super::lease_binding::Disconnects;
 use super::lease_clock::LeaseClock;
 use super::lease_list::LeaseList;
 use super::lease_requests::{LeaseOperation, LeaseRequests, PendingRequest, Requester};
@@ -17,6 +17,7 @@ use crate::lease::{CHECKPOINTS_PER_ENTRY_MAX, Deadlines, RenewOutcome};
 use crate::limits;
 use crate::mutant::mutant;
 use crate::raft::Role;
+use crate::reply::Renewal;
 use crate::types::{LeaseId, LogIndex, MemberId};
 
 /// Largest number of requests in one message to the leader.

@@ -20,6 +20,7 @@ use crate::command::{Entry, Kind};
 use crate::limits::{BOUND_LEASE_GRACE, DISCONNECTS_MAX, DISCONNECTS_WITHIN};
 use crate::mutant::mutant;
 use crate::raft::Role;
+use crate::reply::Renewal;
 use crate::stamp::Stamp;
 use crate::types::{Instant64, LeaseId, LogIndex, Term};
 
@@ -31,20 +32,6 @@ const PAUSE_MIN: Duration = Duration::from_millis(500);
 const CATCH_UP: Duration = Duration::from_secs(1);
 /// Heartbeats after which a voter without a response counts as silent. One would fail with every late response.
 const SILENT_AFTER_HEARTBEATS: u32 = 2;
-
-/// Identifies an acknowledged keepalive without clocks, whose comparison would depend on the delays between members.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Renewal {
-    /// Hash of the client's member, its generation and its request number. The leader knows these too.
-    pub(super) id: NonZeroU64,
-    /// A grant after this index is another lease with the same id.
-    pub(super) applied: LogIndex,
-}
-
-impl Renewal {
-    /// An id that differs from that of every keepalive, because those are odd.
-    pub(super) const NEVER_NEWEST: NonZeroU64 = NonZeroU64::new(2).expect("is not zero");
-}
 
 /// Closed connection of a client of this member.
 struct Report {

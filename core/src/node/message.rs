@@ -38,10 +38,10 @@ use super::MemberSpace;
 use super::Renewal;
 use super::Uncounted;
 use crate::auth::{Caller, Identity};
-use crate::command::{get_bytes, get_uv, put_bytes, put_uv};
 use crate::error::Error;
 use crate::raft::Outgoing;
 use crate::types::{LeaseId, LogIndex, MemberId, Term};
+use crate::varint::{get_bytes, get_uv, put_bytes, put_uv};
 
 /// Kind number of [`Message::Raft`].
 const RAFT: u8 = 1;

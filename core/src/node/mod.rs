@@ -35,7 +35,6 @@ mod proposals;
 mod reads;
 mod repair;
 mod replay;
-mod reply;
 mod service;
 mod snapshots;
 mod status;
@@ -64,6 +63,7 @@ mod transition_tests;
 
 use std::sync::Arc;
 
+pub use crate::reply::{Renewal, Reply};
 pub use alone::force_new_cluster;
 pub use bootstrap::{
     Bootstrap, bootstrap, bootstrap_placeholder, bootstrap_restored, check_log, is_restored_row,
@@ -72,11 +72,9 @@ use bytes::Bytes;
 pub use config::NodeConfig;
 pub use entry_format::FINALIZE_WITHIN;
 pub use io::{Input, Output, Slot, SnapshotId, StoreWrite, Uncounted, WalWrite};
-pub use lease_binding::Renewal;
 pub use message::is_heartbeat;
 pub use repair::Condition;
 pub use replay::{Replayed, moved_members, replay};
-pub use reply::Reply;
 pub use service::{ClusterSpace, MemberSpace, OutOfService};
 pub use status::{Status, StatusCounts};
 

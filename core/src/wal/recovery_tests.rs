@@ -1,8 +1,8 @@
 use proptest::prelude::*;
 
-use super::super::{BatchBuilder, WalBatch, encode_frame, frame_bytes};
 use super::*;
 use crate::types::{ClusterId, MemberId, Term};
+use crate::wal::{BatchBuilder, WalBatch, encode_frame, frame_bytes};
 
 const SEGMENT_BYTES: usize = 16 * SECTOR_BYTES;
 
@@ -70,7 +70,7 @@ impl Writer {
         encode_frame(&mut frame, self.salt, self.next_frame, self.synced, &[&batch.bytes]);
         let bytes = &mut self.segments.last_mut().expect("one").1;
         bytes[self.offset..self.offset + frame.len()].copy_from_slice(&frame);
-        let end = self.offset + super::super::FRAME_HEADER_BYTES + batch.bytes.len();
+        let end = self.offset + crate::wal::FRAME_HEADER_BYTES + batch.bytes.len();
         self.frames.push((self.segments.len() - 1, self.offset, end));
         self.offset += frame_bytes(batch.bytes.len());
         if sync {

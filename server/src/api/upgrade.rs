@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use folkmoot_core::auth::Call;
-use folkmoot_core::command::newest_entry_format;
 use folkmoot_core::error::Error;
+use folkmoot_core::format::newest_entry_format;
 use folkmoot_core::node::{FINALIZE_WITHIN, Input};
 use folkmoot_proto::folkmootpb as pb;
 use tokio::time::{Instant, sleep};

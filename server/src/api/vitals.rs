@@ -1,7 +1,7 @@
 //! Collects the facts that announce an outage. `folkmoot inspect` receives them in the status, and the alerts in the
 //! metrics, so that both judge the same facts.
 
-use folkmoot_core::command::newest_entry_format;
+use folkmoot_core::format::newest_entry_format;
 use folkmoot_peer::{SnapshotProgress, SpaceShortage};
 use folkmoot_proto::etcdserverpb::{
     CertificateExpiry, LimitUsage, RefusedSnapshot, SnapshotTransfer, TlsStatus, Vitals,

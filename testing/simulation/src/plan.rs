@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use folkmoot_core::command::ENTRY_FORMAT;
+use folkmoot_core::format::ENTRY_FORMAT;
 use folkmoot_core::limits;
 use folkmoot_core::node::NodeConfig;
 

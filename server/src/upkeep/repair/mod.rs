@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use folkmoot_core::command::newest_entry_format;
+use folkmoot_core::format::newest_entry_format;
 use folkmoot_core::node::Input;
 use folkmoot_core::types::MemberId;
 use folkmoot_core::wal::LogPoint;

@@ -1,5 +1,6 @@
 //! Results of successful requests.
 
+use std::num::NonZeroU64;
 use std::sync::Arc;
 
 use crate::cluster::{Alarm, Member};
@@ -52,21 +53,21 @@ pub enum Reply {
         /// Current revision.
         revision: i64,
     },
-    /// Reply to [`super::Input::ReadIndex`]: the read may now run on the published state.
+    /// Reply to [`crate::node::Input::ReadIndex`]: the read may now run on the published state.
     ReadIndex {
         /// This member has applied the log at least up to this index.
         applied: LogIndex,
     },
-    /// Reply to [`super::Input::LeaseRenew`].
+    /// Reply to [`crate::node::Input::LeaseRenew`].
     LeaseRenewed {
-        /// Identifies this keepalive in [`super::Input::ClientDisconnected`].
-        renewal: super::Renewal,
+        /// Identifies this keepalive in [`crate::node::Input::ClientDisconnected`].
+        renewal: Renewal,
         /// Granted time to live in seconds; 0 if the lease does not exist.
         ttl: i64,
         /// Current revision.
         revision: i64,
     },
-    /// Reply to [`super::Input::LeaseTimeToLive`].
+    /// Reply to [`crate::node::Input::LeaseTimeToLive`].
     LeaseTimeToLive {
         /// Remaining time in whole seconds; -1 if the lease does not exist.
         ttl: i64,
@@ -77,7 +78,7 @@ pub enum Reply {
         /// Current revision.
         revision: i64,
     },
-    /// Reply to [`super::Input::LeaseList`].
+    /// Reply to [`crate::node::Input::LeaseList`].
     LeaseList {
         /// Expiry time and id of each lease, in order of ids. The time is 0 on a member that does not lead: only the
         /// leader keeps deadlines. Shared by all requests that get the same list.
@@ -85,7 +86,7 @@ pub enum Reply {
         /// Current revision.
         revision: i64,
     },
-    /// Reply to [`super::Input::TransferLeader`] and [`super::Input::StepDown`].
+    /// Reply to [`crate::node::Input::TransferLeader`] and [`crate::node::Input::StepDown`].
     Transferred,
     /// Reply to [`crate::command::Kind::MemberAdd`], `MemberRemove`, `MemberUpdate` and `MemberPromote`: the members
     /// after the change, ordered by id.
@@ -94,7 +95,21 @@ pub enum Reply {
 
 impl Reply {
     /// Whether the reply is about members, alarms or leadership, and not about stored keys.
-    pub(super) fn is_about_cluster(&self) -> bool {
+    pub(crate) fn is_about_cluster(&self) -> bool {
         matches!(self, Self::Alarm { .. } | Self::Members(_) | Self::Transferred | Self::Done { .. })
     }
+}
+
+/// Identifies an acknowledged keepalive without clocks, whose comparison would depend on the delays between members.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Renewal {
+    /// Hash of the client's member, its generation and its request number. The leader knows these too.
+    pub(crate) id: NonZeroU64,
+    /// A grant after this index is another lease with the same id.
+    pub(crate) applied: LogIndex,
+}
+
+impl Renewal {
+    /// An id that differs from that of every keepalive, because those are odd.
+    pub(crate) const NEVER_NEWEST: NonZeroU64 = NonZeroU64::new(2).expect("is not zero");
 }
