@@ -9,10 +9,10 @@ use folkmoot_client::Session;
 use folkmoot_tls::{Acceptor, TlsOptions, TlsProtocol};
 use ipnet::IpNet;
 
-use crate::catalog::{is_service_name, parse_namespace};
+use crate::catalog::{is_label, is_service_name, parse_namespace};
 use crate::definition::node::{Meta, check_meta};
+use crate::error::{Error, Result};
 use crate::limits::Budget;
-use crate::{Error, Result, dns};
 
 const MEMORY_BYTES_MIN: u64 = 64 << 20;
 const DOMAIN_BYTES_MAX: usize = 100;
@@ -156,7 +156,7 @@ fn listen(text: &str) -> std::result::Result<Listen, &'static str> {
 }
 
 fn is_dns_name(name: &str, bytes_max: usize) -> bool {
-    name.len() <= bytes_max && name.split('.').all(dns::is_label)
+    name.len() <= bytes_max && name.split('.').all(is_label)
 }
 
 fn network(text: &str) -> std::result::Result<IpNet, &'static str> {

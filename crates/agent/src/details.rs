@@ -4,15 +4,13 @@
 //! output of a check that an agent runs, which can be secret.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use folkmoot_client::recipes::registry::{CheckStatus, Health, Instance};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use crate::checks::{Probe, severity};
-use crate::definition::{CHECKS_MAX, Check, CheckKind};
-use crate::{Error, Result};
+use crate::checks::severity;
+use crate::error::{Error, Result};
 
 /// The name of the attribute. Consul reserves its prefix, so no program uses it in `Meta`.
 pub const ATTRIBUTE: &str = "consul-details";
@@ -20,6 +18,8 @@ const HOST_BYTES_MAX: usize = 254;
 const NODE_NAME_BYTES_MAX: usize = 255;
 /// Limit of [`NodeDetails`] as JSON, without maintenance. Each instance of the node repeats them.
 const NODE_BYTES_MAX: usize = 8 << 10;
+/// Checks of one instance.
+pub const CHECKS_MAX: usize = 16;
 /// The checks from files, those from the HTTP API, and maintenance.
 const NODE_CHECKS_MAX: usize = 2 * CHECKS_MAX + 1;
 const DEFAULT_WARNING_WEIGHT: u32 = 1;
@@ -176,27 +176,6 @@ impl Details {
 }
 
 impl CheckDetails {
-    pub fn of(check: &Check) -> Self {
-        let notes = check.notes.clone();
-        let CheckKind::Probe(probe, schedule) = &check.kind else {
-            return Self { kind: "ttl".into(), notes, ..Self::default() };
-        };
-
-        let kind = match **probe {
-            Probe::Http(..) => "http",
-            Probe::Grpc(..) => "grpc",
-            Probe::Command(..) => "script",
-            Probe::Tcp(..) => "tcp",
-        };
-        Self {
-            kind: kind.into(),
-            interval: format_duration(schedule.interval),
-            timeout: format_duration(schedule.timeout),
-            notes,
-            ..Self::default()
-        }
-    }
-
     pub fn of_maintenance(reason: &str) -> Self {
         let notes = if reason.is_empty() { "In maintenance, without a stated reason" } else { reason };
         Self { kind: "maintenance".into(), notes: notes.into(), ..Self::default() }
@@ -227,15 +206,4 @@ pub fn is_same_registration(old: &Instance, new: &Instance) -> bool {
         (service, id, host, port, weight, zone, version, tags, details.service, node)
     }
     fields(old) == fields(new) && own_attributes(old).eq(own_attributes(new))
-}
-
-/// Formats a duration as Go does, such as `1m30s`.
-fn format_duration(duration: Duration) -> String {
-    let minutes = duration.as_secs() / 60;
-    let rest = duration - Duration::from_secs(minutes * 60);
-    match minutes {
-        0 => format!("{rest:?}"),
-        1..60 => format!("{minutes}m{}s", rest.as_secs_f64()),
-        _ => format!("{}h{}m{}s", minutes / 60, minutes % 60, rest.as_secs_f64()),
-    }
 }

@@ -12,7 +12,7 @@ use serde::de::DeserializeOwned;
 use sha2::{Digest as _, Sha256};
 use tokio::sync::Mutex;
 
-use crate::{Error, Result};
+use crate::error::{Error, Result};
 
 /// Bytes of the hash of a name that become the name of its file.
 const NAME_HASH_BYTES: usize = 16;
@@ -179,6 +179,5 @@ mod tests {
             disk.services.replace(&path, content).unwrap();
             assert_eq!(read::<i32>(&path), content);
         }
-        crate::journal::replace(&disk.views.file("a"), |batch| batch.push(&1)).unwrap();
     }
 }

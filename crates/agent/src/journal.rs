@@ -139,3 +139,12 @@ fn read_line(file: &mut impl BufRead, line: &mut Vec<u8>) -> io::Result<bool> {
     file.take(LINE_BYTES_MAX).read_until(b'\n', line)?;
     Ok(line.ends_with(b"\n"))
 }
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_write_succeeds_after_the_folder_was_removed() {
+        let root = tempfile::tempdir().unwrap();
+        super::replace(&root.path().join("removed/a"), |batch| batch.push(&1)).unwrap();
+    }
+}

@@ -9,9 +9,10 @@ use folkmoot_tls::{Acceptor, Stream, listen};
 use futures_util::FutureExt as _;
 use tokio::net::TcpListener;
 
+use crate::error::{Error, Result};
 use crate::limits::{Account, Capacity, ConnectionTable, Processor};
 use crate::metrics::REFUSED_CONNECTIONS;
-use crate::{Error, Result, os};
+use crate::os;
 
 /// Bounds the kernel's memory for requests that the agent has not read.
 const RECEIVE_BUFFER_BYTES: u32 = 32 << 10;

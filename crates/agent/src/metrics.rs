@@ -1,9 +1,6 @@
-//! The metrics of this process, in Prometheus' text format.
+//! The counters and gauges of this process.
 
-use std::fmt::Write as _;
 use std::sync::atomic::{AtomicU64, Ordering};
-
-use crate::catalog::{Catalog, Followed, View};
 
 /// Number of the first events of a metric that are all logged.
 const FULLY_LOGGED_EVENTS: u64 = 100;
@@ -14,6 +11,10 @@ pub struct Metric(AtomicU64);
 pub struct Counted(&'static Metric);
 
 impl Metric {
+    pub fn get(&self) -> u64 {
+        self.0.load(Ordering::Relaxed)
+    }
+
     pub fn add(&self, count: u64) {
         self.0.fetch_add(count, Ordering::Relaxed);
     }
@@ -47,7 +48,7 @@ impl Drop for Counted {
 macro_rules! metrics {
     ($($metric:ident $name:literal $help:literal;)*) => {
         $(pub static $metric: Metric = Metric(AtomicU64::new(0));)*
-        static OF_PROCESS: &[(&str, &str, &Metric)] = &[$(($name, $help, &$metric)),*];
+        pub static OF_PROCESS: &[(&str, &str, &Metric)] = &[$(($name, $help, &$metric)),*];
     };
 }
 
@@ -90,69 +91,4 @@ metrics! {
     FAILING_KV_TASKS "failing_kv_tasks" "Background tasks for keys and sessions that fail; the log has the reason.";
     DAMAGED_KV_RECORDS "damaged_kv_records_total" "Reads of a damaged record of flags, of a lock or of a session.";
     SKIPPED_KEYS "skipped_keys_total" "Keys below --kv-prefix that were skipped for their size or for lack of room.";
-}
-
-type Measure = fn(&View) -> u64;
-
-const OF_NAMESPACE: [(&str, &str, Measure); 10] = [
-    ("view_ready", "1 if the agent has a view to answer from.", |view| view.is_ready.into()),
-    ("view_stale", "1 while the view does not follow the store.", |view| {
-        view.stale_since_for(None).is_some().into()
-    }),
-    ("view_partial", "1 while valid records are skipped for lack of room.", |view| {
-        (view.is_partial || view.followed.values().any(Followed::is_partial)).into()
-    }),
-    ("view_age_seconds", "Time since the view last followed the store.", |view| view.age(None).as_secs()),
-    ("followed_services", "Services in the view.", |view| view.services.len() as u64),
-    ("service_watches", "Watches of single services, which may not exist yet.", |view| {
-        view.followed.values().map(|followed| followed.sources.len() as u64).sum()
-    }),
-    ("failing_services", "Requested services that do not follow the store.", |view| {
-        view.followed.values().filter(|followed| followed.stale_since.is_some()).count() as u64
-    }),
-    ("instances", "Registered instances in the view.", |view| {
-        view.entries().filter(|entry| !entry.instance.is_expired).count() as u64
-    }),
-    (
-        "expired_instances",
-        "Expired instances that are served, because their service has no others.",
-        |view| view.entries().filter(|entry| entry.instance.is_expired).count() as u64,
-    ),
-    ("unresolved_instances", "Instances whose host name has no address.", |view| {
-        view.entries().filter(|entry| entry.ip.is_none()).count() as u64
-    }),
-];
-
-pub fn render(catalog: &Catalog) -> String {
-    let heading = |name: &str, help| {
-        let kind = if name.ends_with("_total") { "counter" } else { "gauge" };
-        format!("# HELP folkmoot_agent_{name} {help}\n# TYPE folkmoot_agent_{name} {kind}\n")
-    };
-
-    let mut text = String::new();
-    for &(name, help, metric) in OF_PROCESS {
-        text += &heading(name, help);
-        let value = metric.0.load(Ordering::Relaxed);
-        let _ = writeln!(text, "folkmoot_agent_{name} {value}");
-    }
-
-    for (name, help, measure) in OF_NAMESPACE {
-        text += &heading(name, help);
-        for namespace in catalog.namespaces() {
-            let value = measure(&namespace.view.borrow());
-            let _ = writeln!(text, "folkmoot_agent_{name}{{namespace={:?}}} {value}", namespace.name);
-        }
-    }
-
-    let name = "nodes_incomplete";
-    text += &heading(
-        name,
-        "1 while the records of nodes are not followed, or some are skipped for lack of room.",
-    );
-    for nodes in catalog.namespaces().iter().filter_map(|namespace| namespace.nodes.as_ref()) {
-        let view = nodes.view.borrow();
-        let value = u8::from(view.is_partial || view.stale_since.is_some());
-        let _ = writeln!(text, "folkmoot_agent_{name}{{namespace={:?}}} {value}", nodes.name);
-    }
-    text
 }

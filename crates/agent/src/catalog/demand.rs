@@ -15,7 +15,7 @@ use tokio::time::{MissedTickBehavior, interval, timeout};
 use super::coverage::is_service_name;
 use super::follower::Follower;
 use super::{Namespace, View};
-use crate::Error;
+use crate::error::Error;
 use crate::limits::{Owner, Turns, Width, family};
 use crate::metrics::{EVICTED_SERVICES, UNANSWERED_QUERIES};
 

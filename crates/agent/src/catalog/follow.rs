@@ -15,8 +15,8 @@ use tokio::time::{sleep, sleep_until, timeout};
 use super::checkpoint::Checkpoint;
 use super::coverage::{Source, is_usable};
 use super::{Entry, Namespace, View, spellings};
-use crate::Result;
 use crate::disk::DataDir;
+use crate::error::Result;
 use crate::metrics::INVALID_RECORDS;
 
 /// Pause after a failed read of the registry.

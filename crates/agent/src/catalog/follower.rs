@@ -15,9 +15,9 @@ use super::demand::{Demand, Interest, Queue, charged_bytes};
 use super::follow::{FIRST_RESOLVE_TIMEOUT, FOLLOW_RETRY, jittered};
 use super::spellings::{self, SPELLINGS_MAX, Spellings};
 use super::{Entry, Namespace, View};
+use crate::error::{Error, Result};
 use crate::limits::Turn;
 use crate::metrics::{FAILED_READS, SERVICE_READS};
-use crate::{Error, Result};
 
 /// A search without a result keeps its turn for this long, which bounds the rate of such searches.
 const MISS_PAUSE: Duration = Duration::from_millis(10);

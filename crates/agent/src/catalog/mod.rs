@@ -289,7 +289,7 @@ pub struct View {
 impl View {
     /// Returns whether DNS can serve a service of this name.
     pub(crate) fn is_dns_name(&self, service: &str) -> bool {
-        service.split(|letter| letter == '.' && self.has_dotted_names).all(crate::dns::is_label)
+        service.split(|letter| letter == '.' && self.has_dotted_names).all(is_label)
     }
 
     pub(crate) fn service(&self, name: &str) -> Option<&Arc<Service>> {
@@ -506,6 +506,14 @@ impl View {
         });
         self.services.len() < before
     }
+}
+
+/// Returns whether a name can be one label of a host name.
+pub(crate) fn is_label(name: &str) -> bool {
+    const LABEL_BYTES_MAX: usize = 63;
+
+    (1..=LABEL_BYTES_MAX).contains(&name.len())
+        && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
 }
 
 #[cfg(test)]

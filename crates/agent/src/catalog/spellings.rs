@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 
 use folkmoot_client::{Client, Get, Keys, Txn};
 
+use crate::error::{Error, Result};
 use crate::metrics::NAME_SEARCHES;
-use crate::{Error, Result};
 
 pub(super) const SPELLINGS_MAX: usize = 8;
 /// Half of the operations that a store accepts in a transaction by default.

@@ -21,7 +21,7 @@ use tokio::net::TcpStream;
 
 use super::finding::Failure;
 use super::{HttpProbe, Probe, Targets, TlsProbe};
-use crate::{Error, Result};
+use crate::error::{Error, Result};
 
 const HEAD_BYTES_MAX: usize = 48 << 10;
 const HEADERS_MAX: usize = 256;

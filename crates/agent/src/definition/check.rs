@@ -9,7 +9,8 @@ use super::Origin;
 use super::fields::{Fields, Ignored, wrong};
 use super::node::{NODE_FROM_API, NODE_FROM_FILES};
 use crate::checks::{Counting, HttpProbe, Probe, Schedule, TlsProbe};
-use crate::{Error, Result};
+use crate::details::CheckDetails;
+use crate::error::{Error, Result};
 
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
 const COMMAND_TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);
@@ -223,6 +224,40 @@ fn with_host(address: &str) -> String {
 
 fn only_in_files(field: &str) -> Error {
     Error::invalid(format!("allowed only in the agent's service files field={field}"))
+}
+
+impl CheckDetails {
+    pub fn of(check: &Check) -> Self {
+        let notes = check.notes.clone();
+        let CheckKind::Probe(probe, schedule) = &check.kind else {
+            return Self { kind: "ttl".into(), notes, ..Self::default() };
+        };
+
+        let kind = match **probe {
+            Probe::Http(..) => "http",
+            Probe::Grpc(..) => "grpc",
+            Probe::Command(..) => "script",
+            Probe::Tcp(..) => "tcp",
+        };
+        Self {
+            kind: kind.into(),
+            interval: format_duration(schedule.interval),
+            timeout: format_duration(schedule.timeout),
+            notes,
+            ..Self::default()
+        }
+    }
+}
+
+/// Formats a duration as Go does, such as `1m30s`.
+fn format_duration(duration: Duration) -> String {
+    let minutes = duration.as_secs() / 60;
+    let rest = duration - Duration::from_secs(minutes * 60);
+    match minutes {
+        0 => format!("{rest:?}"),
+        1..60 => format!("{minutes}m{}s", rest.as_secs_f64()),
+        _ => format!("{}h{}m{}s", minutes / 60, minutes % 60, rest.as_secs_f64()),
+    }
 }
 
 #[cfg(test)]

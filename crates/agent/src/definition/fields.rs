@@ -8,7 +8,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
 use super::Origin;
-use crate::{Error, Result};
+use crate::error::{Error, Result};
 
 const NAME_BYTES_MAX: usize = 255;
 /// Go's limit, about 292 years.

@@ -5,7 +5,7 @@ use std::path::Path;
 use super::fields::{Fields, Ignored, Search, blocks};
 use super::settings::is_setting_of_consul;
 use super::{Check, Definition, Origin, hcl, node};
-use crate::{Error, Result};
+use crate::error::{Error, Result};
 
 /// The language of a service file.
 #[derive(Clone, Copy)]

@@ -8,7 +8,7 @@
 use hcl_edit::expr::{Expression, Object};
 use serde_json::{Map, Value};
 
-use crate::{Error, Result};
+use crate::error::{Error, Result};
 
 /// Limit of nested lists and objects. The library also limits its own recursion.
 const DEPTH_MAX: usize = 24;

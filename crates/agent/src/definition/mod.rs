@@ -21,11 +21,10 @@ pub use self::check::{Check, CheckKind};
 pub(crate) use self::fields::{Fields, parse_duration};
 use self::fields::{Ignored, Search, unsupported, wrong};
 pub use self::file::{ServiceFile, Syntax};
-use crate::details::{ServiceDetails, TaggedAddress};
+use crate::details::{CHECKS_MAX, ServiceDetails, TaggedAddress};
+use crate::error::{Error, Result};
 use crate::limits::{Owner, family};
-use crate::{Error, Result};
 
-pub(crate) const CHECKS_MAX: usize = 16;
 /// Limit of the tags, and of the attributes. Every subscriber keeps them in memory.
 const LABELS_MAX: usize = 256;
 const WEIGHT_DEFAULT: u16 = 1;

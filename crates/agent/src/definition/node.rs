@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::fields::{Fields, wrong};
 use super::{Definition, Origin, RESERVED_PREFIX};
 use crate::details::ServiceDetails;
-use crate::{Error, Result};
+use crate::error::{Error, Result};
 
 /// The ids of the two definitions that hold the checks of the node. The id of an instance is never empty, and has no
 /// control character.

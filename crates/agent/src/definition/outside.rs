@@ -5,9 +5,9 @@ use serde_json::Value;
 
 use super::fields::{Fields, Ignored, is_unset, unsupported, wrong};
 use super::{Definition, Origin};
-use crate::Result;
 use crate::catalog::is_service_name;
 use crate::details::{CheckDetails, NodeDetails, StatedCheck};
+use crate::error::Result;
 
 /// The lengths of the groups of digits in a UUID.
 const UUID_GROUPS: [usize; 5] = [8, 4, 4, 4, 12];

@@ -19,25 +19,18 @@ use tokio::task::JoinSet;
 
 use self::zone::Subject;
 pub use self::zone::{Transport, Zone};
-use crate::Result;
 use crate::catalog::{Namespace, Queue};
+use crate::error::Result;
 use crate::limits::{Account, Capacity, LIGHT_BYTES, Owner, Turns, Width};
 use crate::listener::{Listener, bind_error};
 use crate::metrics::{DNS_DROPPED, DNS_QUERIES, DNS_SHED};
 
-const LABEL_BYTES_MAX: usize = 63;
 const QUERY_BYTES_MAX: usize = 4096;
 /// Limit of the UDP queries that wait for a turn, and of those that wait for a first read.
 const WAITING_MAX: usize = 256;
 /// Lets the kernel keep a burst of UDP queries. It may grant less.
 const UDP_BUFFER_BYTES: usize = 1 << 20;
 const TCP_IDLE_MAX: Duration = Duration::from_secs(10);
-
-/// Returns whether a name can be one label of a host name.
-pub(crate) fn is_label(name: &str) -> bool {
-    (1..=LABEL_BYTES_MAX).contains(&name.len())
-        && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
-}
 
 /// Opens TCP and UDP on the same port.
 pub(crate) fn bind(address: SocketAddr, capacity: Capacity) -> Result<(Listener, UdpSocket)> {

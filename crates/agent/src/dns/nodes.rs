@@ -6,10 +6,9 @@ use std::sync::Arc;
 use hickory_proto::op::ResponseCode;
 use hickory_proto::rr::RecordType;
 
-use super::is_label;
 use super::response::{QUESTION_NAME, Response, Section, encode_name};
 use super::zone::{Subject, add_addresses, is_requested};
-use crate::catalog::{Entry, Namespace};
+use crate::catalog::{Entry, Namespace, is_label};
 use crate::details::Details;
 
 const NAME_BYTES_MAX: usize = 253;

@@ -10,11 +10,11 @@ use hickory_proto::op::{Header, Message, MessageType, OpCode, Query, ResponseCod
 use hickory_proto::rr::{DNSClass, RecordType};
 use hickory_proto::serialize::binary::{BinDecodable as _, BinDecoder};
 
+use super::nodes;
 use super::response::{
     HEADER_BYTES, PAYLOAD_MAX, PAYLOAD_MIN, QUESTION_NAME, Response, Section, TTL, encode_name,
 };
-use super::{is_label, nodes};
-use crate::catalog::{Catalog, Entry, Namespace, Service};
+use crate::catalog::{Catalog, Entry, Namespace, Service, is_label};
 use crate::details::{Details, is_from_agent};
 use crate::metrics::DNS_TRUNCATED;
 

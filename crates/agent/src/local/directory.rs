@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 
 use crate::definition::node::NODE_FROM_FILES;
 use crate::definition::{Definition, Origin, ServiceFile, Syntax};
-use crate::{Error, Result};
+use crate::error::{Error, Result};
 
 const FILE_BYTES_MAX: u64 = 2 << 20;
 

@@ -11,7 +11,8 @@ use super::table::{Local, Table};
 use super::{LocalServices, check_record};
 use crate::definition::node::{NODE_FROM_API, NODE_FROM_FILES, is_node};
 use crate::definition::{Definition, Origin};
-use crate::{Error, Result, disk};
+use crate::disk;
+use crate::error::{Error, Result};
 
 /// The outcome of a write, for all changes that it covers.
 pub(super) type Write = Shared<BoxFuture<'static, Result<()>>>;

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use futures_util::future::join_all;
 
 use super::LocalServices;
-use crate::Result;
+use crate::error::Result;
 
 impl LocalServices {
     /// Returns whether the agent has stopped publishing records.

@@ -27,12 +27,14 @@ use self::table::{Local, Table};
 pub use self::table::{local_id, maintenance_check, record_id};
 use crate::catalog::{Catalog, Namespace, View};
 use crate::checks::{self, LOCAL_LANES, Lanes, Report, Targets};
+use crate::config::Config;
 use crate::definition::node::{NODE_FROM_API, NODE_MAINTENANCE, is_node};
 use crate::definition::{Check, CheckKind, Definition, MAINTENANCE_PREFIX, Origin};
 use crate::disk::{DataDir, Folder};
+use crate::error::{Error, Result};
 use crate::limits::Owner;
 use crate::metrics::CHECK_CHANGES;
-use crate::{Config, Error, Result, os};
+use crate::os;
 
 /// Time for the lookups of all targets of one registration.
 const TARGET_LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);

@@ -19,9 +19,9 @@ use crate::checks::severity;
 use crate::definition::node::{NODE_FROM_API, NODE_FROM_FILES, is_node};
 use crate::definition::{Check, Definition, MAINTENANCE_PREFIX, Origin};
 use crate::details::{CheckDetails, Details, NodeDetails};
+use crate::error::{Error, Result};
 use crate::limits::Owner;
 use crate::metrics::{Counted, LOCAL_SERVICES, REFUSED_REGISTRATIONS};
-use crate::{Error, Result};
 
 /// Added for each element of a definition, because a short one takes far more memory than JSON.
 const ELEMENT_BYTES: usize = 4;

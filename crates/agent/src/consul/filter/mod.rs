@@ -18,7 +18,7 @@ use serde_json::Value;
 
 use self::pattern::Pattern;
 use self::shape::{Shape, Step};
-use crate::{Error, Result};
+use crate::error::{Error, Result};
 
 /// Work for one response. The unit is one compared byte, for a regular expression in each of its states.
 const WORK_MAX: usize = 1 << 27;

@@ -5,7 +5,7 @@
 use super::pattern::Compiler;
 use super::shape::Shape;
 use super::{Condition, Expression, Test, literal};
-use crate::Error;
+use crate::error::Error;
 
 pub const TEXT_BYTES_MAX: usize = 8 << 10;
 /// Most parentheses and `not` around one comparison. It bounds the stack of parser, evaluation and drop.
@@ -15,7 +15,7 @@ const QUOTES: [char; 2] = ['"', '`'];
 
 type Parsed<T> = Result<T, String>;
 
-pub fn parse(text: &str, shape: &'static Shape) -> crate::Result<Expression> {
+pub fn parse(text: &str, shape: &'static Shape) -> crate::error::Result<Expression> {
     if text.len() > TEXT_BYTES_MAX {
         return Err(Error::invalid(format!("filter too long, shorten it limit_bytes={TEXT_BYTES_MAX}")));
     }

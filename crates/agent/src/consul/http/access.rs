@@ -9,7 +9,8 @@ use http::uri::Authority;
 
 use super::scopes::Scopes;
 use super::token_file::TokenFile;
-use crate::{Config, Error, Result};
+use crate::config::Config;
+use crate::error::{Error, Result};
 
 pub struct Access {
     pub token_file: Option<Arc<TokenFile>>,

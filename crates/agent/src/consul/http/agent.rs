@@ -12,9 +12,9 @@ use super::selection::FilterText;
 use super::{Api, JSON, Response, TEXT, document, render, respond, unknown};
 use crate::checks::severity;
 use crate::consul::filter::{Predicate, shape};
+use crate::error::{Error, Result};
 use crate::limits::Account;
 use crate::local::LocalServices;
-use crate::{Error, Result};
 
 /// The version of Consul whose API the agent follows. Nomad places a job with a service only from 1.8.0 on.
 const API_VERSION: &str = "1.15.0";

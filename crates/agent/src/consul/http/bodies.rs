@@ -9,8 +9,8 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::query::Blocking;
+use crate::error::{Error, Result};
 use crate::limits::{Account, Buffer, LIGHT_BYTES, Turns, Width};
-use crate::{Error, Result};
 
 /// The parts of a result that go into the head of its response.
 #[derive(Clone, Copy)]

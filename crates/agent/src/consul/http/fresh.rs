@@ -8,9 +8,9 @@ use super::query::{Blocking, Params};
 use super::{Api, Response};
 use crate::consul::kv::snapshot::{Selection, Snapshot};
 use crate::consul::kv::{Caller, Changes, Store};
+use crate::error::{Error, Result};
 use crate::limits::Account;
 use crate::metrics::BLOCKING_QUERIES;
-use crate::{Error, Result};
 
 /// The last changes that the agent had received before a read. They add the deletions, which a snapshot lacks.
 #[derive(Clone, Copy)]

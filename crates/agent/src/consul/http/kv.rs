@@ -18,9 +18,9 @@ use super::{Api, JSON, Response, TEXT, indexed, render, respond};
 use crate::consul::kv::Changes;
 use crate::consul::kv::layout::{Entry, is_reserved};
 use crate::consul::kv::snapshot::{Listing, Selection, Snapshot};
+use crate::error::{Error, Result};
 use crate::limits::Account;
 use crate::metrics::SKIPPED_KEYS;
-use crate::{Error, Result};
 
 /// Consul's limit. Larger values are skipped.
 pub const VALUE_BYTES_MAX: usize = 512 << 10;

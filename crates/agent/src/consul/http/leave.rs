@@ -8,7 +8,7 @@ use tokio::time::{sleep, timeout};
 
 use super::scopes::Scopes;
 use super::{Api, STEP_TIME_MAX};
-use crate::{Error, Result};
+use crate::error::{Error, Result};
 
 /// Time for the response to be sent before the listeners close.
 const RESPONSE_TIME: Duration = Duration::from_millis(500);

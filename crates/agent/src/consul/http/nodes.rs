@@ -12,8 +12,8 @@ use super::{Api, STEP_TIME_MAX, is_this_host};
 use crate::catalog::{Namespace, View, is_service_name};
 use crate::consul::outside::Writer;
 use crate::definition::outside::{Change, Request};
+use crate::error::{Error, Result};
 use crate::limits::{Account, Owner, family};
-use crate::{Error, Result};
 
 /// Time for which a request waits for the nodes after a start.
 const FIRST_READ_TIMEOUT: Duration = Duration::from_secs(2);

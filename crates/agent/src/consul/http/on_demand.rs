@@ -4,8 +4,8 @@ use http::StatusCode;
 use serde_json::{Value, json};
 
 use crate::catalog::{Hold, Namespace};
+use crate::error::{Error, Result};
 use crate::limits::Account;
-use crate::{Error, Result};
 
 const NO_LISTS: &str = "an agent with --on-demand does not list all services or nodes, name a service or use an agent without the flag";
 

@@ -9,8 +9,8 @@ use serde_json::{Value, json};
 use tokio::time::timeout;
 
 use super::{Api, Response, STEP_TIME_MAX, document};
+use crate::error::{Error, Result};
 use crate::limits::{Account, Width};
-use crate::{Error, Result};
 
 /// Surveys in progress. They have their own turns, because a silent member makes each one slow.
 pub(super) const SURVEYS: Width = Width { subject: 2, owner: 2, all: 4 };

@@ -6,8 +6,8 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::definition::parse_duration;
+use crate::error::{Error, Result};
 use crate::metrics::BLOCKING_QUERIES;
-use crate::{Error, Result};
 
 const WAIT_DEFAULT: Duration = Duration::from_secs(300);
 const WAIT_MAX: Duration = Duration::from_secs(600);

@@ -1,7 +1,7 @@
 //! The rights of a token.
 
+use crate::error::{Error, Result};
 use crate::limits::Owner;
-use crate::{Error, Result};
 
 #[derive(Default)]
 pub struct Scopes {

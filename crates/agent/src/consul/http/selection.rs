@@ -10,8 +10,8 @@ use crate::catalog::Entry;
 use crate::consul::filter::shape::{self, Shape};
 use crate::consul::filter::{Filter, Predicate};
 use crate::definition::node::Meta;
+use crate::error::{Error, Result};
 use crate::limits::{Account, Buffer};
-use crate::{Error, Result};
 
 /// The entries that the metadata of a node must have.
 #[derive(Debug, Default)]

@@ -15,8 +15,8 @@ use crate::consul::kv::layout::{Behavior, Folder, LOCK_DELAY_DEFAULT, NODE_CHECK
 use crate::consul::kv::snapshot::{Selection, Snapshot};
 use crate::consul::kv::{Caller, Changes, Store};
 use crate::definition::{Fields, parse_duration};
+use crate::error::{Error, Result};
 use crate::limits::{Account, Owner, family};
-use crate::{Error, Result};
 
 const TTL_MIN: Duration = Duration::from_secs(10);
 const TTL_MAX: Duration = Duration::from_secs(24 * 3600);

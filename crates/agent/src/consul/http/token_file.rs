@@ -15,9 +15,9 @@ use rustix::fs::{Mode, OFlags};
 use sha2::{Digest as _, Sha256};
 
 use super::scopes::Scopes;
+use crate::error::{Error, Result};
 use crate::limits::Owner;
 use crate::metrics::TOKEN_FILE_FAILING_SINCE;
-use crate::{Error, Result};
 
 const TOKEN_BYTES_MIN: usize = 16;
 const FILE_BYTES_MAX: u64 = 4 << 20;

@@ -14,8 +14,8 @@ use crate::consul::kv::SESSIONS_MAX;
 use crate::consul::kv::layout::{RESERVED, is_reserved};
 use crate::consul::kv::operations::{Operation, Refusal, Verb};
 use crate::definition::Fields;
+use crate::error::{Error, Result};
 use crate::limits::Account;
-use crate::{Error, Result};
 
 const OPERATIONS_MAX: usize = 64;
 /// A transaction of the store repeats a key several times, and must fit into one request.

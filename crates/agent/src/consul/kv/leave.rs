@@ -5,7 +5,7 @@ use futures_util::{StreamExt as _, stream};
 use super::Store;
 use super::layout::Folder;
 use super::snapshot::Selection;
-use crate::Result;
+use crate::error::Result;
 
 const CONCURRENT_ENDS: usize = 16;
 

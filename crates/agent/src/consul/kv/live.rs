@@ -6,8 +6,8 @@ use folkmoot_client::KeyValue;
 use http::StatusCode;
 
 use super::layout::{Folder, Lock, Session, decode, has_left_since, record_bytes};
+use crate::error::{Error, Result};
 use crate::metrics::{LOCKS, REFUSED_SESSIONS, SESSIONS};
-use crate::{Error, Result};
 
 /// The limit of all sessions and locks of one prefix. It is fixed, because every agent must be able to follow them.
 pub const CAPACITY_BYTES: usize = 8 << 20;

@@ -40,10 +40,11 @@ use self::live::Live;
 use self::operations::{Commit, Operation, Outcome, Refusal, Verb, evaluate};
 use self::snapshot::{LoadError, Selection, Snapshot};
 use self::trouble::Trouble;
+use crate::config::Config;
+use crate::error::{Error, Result};
 use crate::limits::{Owner, Turn, Turns, Width, family};
 use crate::local::LocalServices;
 use crate::metrics::KV_CONFLICTS;
-use crate::{Config, Error, Result};
 
 /// A request waits this long for the store, as it waits for a leader in Consul.
 const HOLD_TIME: Duration = Duration::from_secs(7);

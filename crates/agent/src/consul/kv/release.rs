@@ -11,7 +11,7 @@ use futures_util::{StreamExt as _, stream};
 use super::layout::{Behavior, Folder, Lock, Session, decode, has_left_since, is_reserved};
 use super::snapshot::{Selection, Snapshot};
 use super::{Caller, Store};
-use crate::Result;
+use crate::error::Result;
 
 const CONCURRENT_RELEASES: usize = 8;
 /// A lock delay up to this length passes before the release, and needs no record.

@@ -6,7 +6,7 @@ use folkmoot_client::{Compare, Delete, ErrorKind, KeyValue, Put, Txn};
 
 use super::layout::{Folder, Session, encode, has_left_since};
 use super::{Caller, Store};
-use crate::{Error, Result};
+use crate::error::{Error, Result};
 
 /// Consul ends a session after twice its TTL. Patroni relies on that, and requests half the time that it needs.
 const TTL_FACTOR: u32 = 2;

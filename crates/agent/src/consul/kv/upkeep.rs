@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::layout::{LIVE, NODE_CHECK};
 use super::live::{CAPACITY_BYTES, Live};
 use super::{Caller, Store, Trouble};
-use crate::Result;
+use crate::error::Result;
 use crate::limits::Owner;
 use crate::metrics::INVALIDATED_SESSIONS;
 

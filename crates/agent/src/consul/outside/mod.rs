@@ -19,9 +19,9 @@ use crate::catalog::nodes::{self, AGENT_RECORD, OUTSIDE_RECORD};
 use crate::catalog::{Namespace, View};
 use crate::definition::outside::{Change, Request};
 use crate::details::{Details, is_from_agent};
+use crate::error::{Error, Result};
 use crate::local::{Authorize, local_id, record_id};
 use crate::metrics::REFUSED_REGISTRATIONS;
-use crate::{Error, Result};
 
 /// Attributes of a node's record: the service of each id as JSON, the size of all records, and the holder of their share.
 const INSTANCES: &str = "instances";

@@ -6,8 +6,8 @@ use folkmoot_client::recipes::registry::{Health, Instance};
 
 use crate::definition::outside::{Change, Registration};
 use crate::details::{Details, NodeDetails, ServiceDetails, StatedCheck};
+use crate::error::{Error, Result};
 use crate::local::{Authorize, record_id};
-use crate::{Error, Result};
 
 /// A change of a node rewrites all its instances in one transaction, which has at most 128 operations.
 pub const INSTANCES_MAX: usize = 120;
