@@ -7,7 +7,7 @@ use std::time::Duration;
 use folkmoot_core::types::MemberId;
 use tokio::time::sleep;
 
-use crate::dial::DialError;
+use crate::dial_error::DialError;
 use crate::event::Event;
 use crate::request::probe;
 use crate::shared::Shared;

@@ -9,13 +9,14 @@ use folkmoot_core::types::MemberId;
 use tokio::runtime::Handle;
 
 use crate::config::{Identity, PeerConfig, StartError};
-use crate::event::{Event, Flow, PeerMember, SnapshotToSend};
+use crate::event::{Event, Flow, SnapshotToSend};
 use crate::handshake::ClusterInfo;
 use crate::listener::PeerListener;
+use crate::member::PeerMember;
 use crate::shared::{Peer, Shared};
 use crate::snapshot::{SnapshotError, SnapshotProgress, SpaceShortage, clear_stale, discard};
 use crate::warnings::Subject;
-use crate::{listener, outbound, snapshot};
+use crate::{listener, outbound, transfer};
 
 /// Handle to the transport. Cheap to clone.
 #[derive(Clone)]
@@ -126,7 +127,7 @@ impl PeerHandle {
     /// Sends a snapshot. An older one that is still on its way to the same member is cancelled.
     /// [`Event::SnapshotSent`] reports the outcome, exactly once. After [`Self::shutdown`] the call has no effect.
     pub fn send_snapshot(&self, to: MemberId, snapshot: SnapshotToSend) {
-        snapshot::send(&self.shared, to, snapshot);
+        transfer::send(&self.shared, to, snapshot);
     }
 
     /// Returns the progress of the snapshots that this member is sending or receiving.

@@ -13,14 +13,16 @@ use tokio::runtime::Handle;
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 use tokio::time::timeout;
 
+use crate::config::{Identity, PeerConfig};
 use crate::connection::{ConnectionError, FrameReader, FrameWriter, read_block, write_block};
+use crate::event::{Event, Flow};
 use crate::frame::{Encoder, Kind, Salt};
-use crate::handshake::{BlockKind, HANDSHAKE_BYTES_MAX, Hello, Versions};
-use crate::stream::WriteHalf;
+use crate::handle::PeerHandle;
+use crate::handshake::{BlockKind, ClusterInfo, HANDSHAKE_BYTES_MAX, Hello, Refusal, Versions};
+use crate::listener::PeerListener;
+use crate::member::PeerMember;
+use crate::stream::{PeerTls, WriteHalf};
 use crate::url::PeerUrl;
-use crate::{
-    ClusterInfo, Event, Flow, Identity, PeerConfig, PeerHandle, PeerListener, PeerMember, PeerTls, Refusal,
-};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 const BOUND: usize = 1 << 20;

@@ -6,12 +6,20 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use folkmoot_core::types::MemberId;
 use tokio::time::sleep;
 
-use crate::connection::{ConnectionError, FrameReader, refuse};
+use crate::connection::{ConnectionError, FrameReader, FrameWriter, refuse};
 use crate::event::{Event, Flow};
 use crate::frame::Kind;
-use crate::listener::Accepted;
-use crate::shared::Shared;
+use crate::handshake::Hello;
+use crate::shared::{InboundGuard, Shared};
 use crate::warnings::Subject;
+
+/// A connection from a member, after a successful handshake.
+pub(crate) struct Accepted {
+    pub hello: Hello,
+    pub registered: InboundGuard,
+    pub reader: FrameReader,
+    pub writer: FrameWriter,
+}
 
 /// Passes messages to the event callback until the connection ends.
 pub(crate) async fn run(shared: Arc<Shared>, accepted: Accepted) {

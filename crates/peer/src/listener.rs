@@ -16,21 +16,14 @@ use crate::connection::{ConnectionError, FrameReader, FrameWriter, read_block, w
 use crate::event::Event;
 use crate::frame::Salt;
 use crate::handshake::{Block, BlockError, BlockKind, HANDSHAKE_BYTES_MAX, Hello, Refusal, Versions};
-use crate::shared::{InboundGuard, Purpose, Shared};
+use crate::inbound::Accepted;
+use crate::shared::{Purpose, Shared};
 use crate::stream::WriteHalf;
 use crate::warnings::Subject;
-use crate::{inbound, snapshot, stream};
+use crate::{inbound, stream, transfer};
 
 /// Pause after a failed `accept`, for example when the process is out of file descriptors.
 pub(crate) const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
-
-/// A connection from a member, after a successful handshake.
-pub(crate) struct Accepted {
-    pub hello: Hello,
-    pub registered: InboundGuard,
-    pub reader: FrameReader,
-    pub writer: FrameWriter,
-}
 
 /// A bound listener for connections from other members.
 pub struct PeerListener {
@@ -84,7 +77,7 @@ fn accept(shared: &Arc<Shared>, acceptor: &Acceptor, tcp: TcpStream, from: IpAdd
             };
             match handshaken {
                 Ok(Ok(Some((Purpose::Messages, accepted)))) => inbound::run(shared, accepted).await,
-                Ok(Ok(Some((Purpose::Snapshot, accepted)))) => snapshot::receive(shared, accepted).await,
+                Ok(Ok(Some((Purpose::Snapshot, accepted)))) => transfer::receive(shared, accepted).await,
                 Ok(Ok(None)) => {}
                 Ok(Err(error)) => warn_broken(&shared, from, &error),
                 Err(_) => warn_broken(&shared, from, &ConnectionError::TimedOut(within)),

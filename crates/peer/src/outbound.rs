@@ -10,7 +10,8 @@ use tokio::time::{sleep, timeout};
 
 use crate::backoff::Backoff;
 use crate::connection::{ConnectionError, FrameReader, FrameWriter, PingContent};
-use crate::dial::{DialError, Link, dial_member};
+use crate::dial::{Link, dial_member};
+use crate::dial_error::DialError;
 use crate::event::Event;
 use crate::evidence;
 use crate::frame::Kind;

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use crate::dial::{DialError, fetch, malformed};
+use crate::dial::{fetch, malformed};
+use crate::dial_error::DialError;
 use crate::handshake::{BlockKind, ClusterInfo, HANDSHAKE_BYTES_MAX, INFO_BYTES_MAX, ProbeResponse};
 use crate::stream::PeerTls;
 use crate::url::PeerUrl;

@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use folkmoot_core::types::MemberId;
 
 use crate::config::Identity;
-use crate::event::PeerMember;
 use crate::handshake::{Hello, Refusal, Welcome};
+use crate::member::PeerMember;
 
 pub(crate) struct Roster {
     me: Identity,

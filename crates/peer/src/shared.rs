@@ -15,8 +15,9 @@ use tokio::sync::{Notify, Semaphore, oneshot};
 use tokio::time::sleep;
 
 use crate::config::{Identity, PeerConfig};
-use crate::event::{Event, Flow, PeerMember};
+use crate::event::{Event, Flow};
 use crate::handshake::{ClusterInfo, Hello, ProbeResponse, Refusal, Welcome};
+use crate::member::PeerMember;
 use crate::outbox::Outbox;
 use crate::pending::PendingHandshakes;
 use crate::roster::Roster;

@@ -13,9 +13,9 @@ use tokio::io::split;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::dial::DialError;
-use crate::event::PeerMember;
+use crate::dial_error::DialError;
 use crate::handshake::Refusal;
+use crate::member::PeerMember;
 use crate::url::PeerUrl;
 
 pub(crate) type ReadHalf = tokio::io::ReadHalf<Stream>;

@@ -1,42 +1,15 @@
-//! Snapshots: directories of files, sent on connections of their own.
-//!
-//! ```text
-//! sender                              receiver
-//! Offer    message, names, sizes ──►  checks names, limits, free space
-//!                                ◄──  Resume   durable bytes of each file
-//! Chunk    a piece of a file     ──►  appends it
-//! FileEnd  checksum of the file  ──►  syncs the file, reads it back and compares
-//! Done     checksum of all       ──►  compares, syncs the directories, passes them to the event
-//!                                     callback, which checks the content of the files
-//!                                ◄──  Accepted, or at any time Refused with the reason
-//! ```
-//!
-//! Each frame has a crc32c checksum; each file and the whole snapshot have a 128-bit xxh3 hash. After a lost connection
-//! the sender reconnects and resumes from the last byte that the receiver has synced. The receiver keeps at most one
-//! partial snapshot per sender, and discards it if that sender offers a different one. Only regular files are sent:
-//! empty directories and permissions are not.
-//!
-//! Invariants:
-//! - A snapshot is passed to the callback at most once for each `send`: complete, verified and synced.
-//! - The receiver reports only synced bytes as received.
-//! - File names cannot point outside the staging directory.
-//! - Each `send` emits exactly one `SnapshotSent` event, even if the transport stops meanwhile. It reports success only
-//!   if the
-//!   receiver's callback accepted the files.
+//! A snapshot's files at the sender and the receiver, its frames, and its progress. `transfer` runs the protocol.
 
-mod offer;
-mod pace;
-mod progress;
-mod receive;
-mod send;
-mod source;
-mod staging;
+pub(crate) mod offer;
+pub(crate) mod progress;
+pub(crate) mod source;
+pub(crate) mod staging;
 
 pub(crate) use progress::Transfers;
 pub use progress::{SnapshotProgress, SpaceShortage};
-pub(crate) use receive::receive;
-pub(crate) use send::{Outgoing, send};
 pub(crate) use staging::{Staging, clear_stale, discard};
+
+use tokio::sync::oneshot;
 
 use crate::handshake::Refusal;
 
@@ -76,7 +49,7 @@ pub enum SnapshotError {
 
 impl SnapshotError {
     /// Returns whether another attempt with the same snapshot may succeed.
-    fn is_worth_another_try(&self) -> bool {
+    pub(crate) fn is_worth_another_try(&self) -> bool {
         match self {
             Self::Undelivered(_) => true,
             Self::Refused(refusal) => !matches!(
@@ -90,5 +63,19 @@ impl SnapshotError {
             ),
             _ => false,
         }
+    }
+}
+
+/// A registered snapshot transfer.
+pub(crate) struct Outgoing {
+    pub serial: u64,
+    pub cancel: oneshot::Sender<SnapshotError>,
+}
+
+impl Outgoing {
+    /// Cancels the transfer.
+    pub fn cancel(self, reason: SnapshotError) {
+        // Fails if the transfer has already ended.
+        let _ = self.cancel.send(reason);
     }
 }

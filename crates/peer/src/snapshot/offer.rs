@@ -16,11 +16,11 @@ const PARTS_MAX: usize = 16;
 /// Minimum size of an encoded file entry: an empty name and a size.
 const FILE_BYTES_MIN: usize = 4 + 8;
 /// Header before a chunk's bytes: the index of the file in the offer, and the offset in the file.
-pub(super) const CHUNK_HEADER_BYTES: usize = 4 + 8;
+pub(crate) const CHUNK_HEADER_BYTES: usize = 4 + 8;
 
 /// A file of a snapshot.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct FileEntry {
+pub(crate) struct FileEntry {
     /// Path relative to the snapshot's directory, with `/` as separator.
     pub name: String,
     pub bytes: u64,
@@ -28,7 +28,7 @@ pub(super) struct FileEntry {
 
 /// Description of a snapshot.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Offer {
+pub(crate) struct Offer {
     /// Random transfer id, which stays the same across retries.
     pub transfer: u64,
     pub id: u64,
@@ -90,7 +90,7 @@ impl Offer {
 }
 
 /// Returns the hash of the whole snapshot, computed from the encoded offer and the hash of each file.
-pub(super) fn whole_hash(payload: &[u8], files: impl Iterator<Item = u128>) -> u128 {
+pub(crate) fn whole_hash(payload: &[u8], files: impl Iterator<Item = u128>) -> u128 {
     let mut hash = Xxh3::new();
     hash.update(payload);
     files.for_each(|file| hash.update(&file.to_le_bytes()));
@@ -99,7 +99,7 @@ pub(super) fn whole_hash(payload: &[u8], files: impl Iterator<Item = u128>) -> u
 
 /// Checks that each name is a relative path that stays inside the snapshot's directory, and that no name is repeated or
 /// used for both a file and a directory.
-pub(super) fn check_names(files: &[FileEntry]) -> Result<(), String> {
+pub(crate) fn check_names(files: &[FileEntry]) -> Result<(), String> {
     let mut names = HashSet::with_capacity(files.len());
     for file in files {
         check_name(&file.name)?;
@@ -137,14 +137,14 @@ fn check_name(name: &str) -> Result<(), String> {
 
 /// How much of one file the receiver already has.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(super) struct FileProgress {
+pub(crate) struct FileProgress {
     /// Durable bytes from the start of the file.
     pub bytes: u64,
     /// Whether the checksum of the whole file matched.
     pub verified: bool,
 }
 
-pub(super) fn encode_resume(have: &[FileProgress]) -> Vec<u8> {
+pub(crate) fn encode_resume(have: &[FileProgress]) -> Vec<u8> {
     let mut out = Vec::with_capacity(4 + have.len() * 9);
     put_count(&mut out, have.len());
     for file in have {
@@ -155,7 +155,7 @@ pub(super) fn encode_resume(have: &[FileProgress]) -> Vec<u8> {
 }
 
 /// Decodes the response to an offer. It must match the offer's files.
-pub(super) fn decode_resume(payload: &[u8], files: &[FileEntry]) -> Result<Vec<FileProgress>, Malformed> {
+pub(crate) fn decode_resume(payload: &[u8], files: &[FileEntry]) -> Result<Vec<FileProgress>, Malformed> {
     let mut reader = Reader::new(payload);
     if reader.count(files.len(), 9, "files")? != files.len() {
         return Err(Malformed("files"));
@@ -174,19 +174,19 @@ pub(super) fn decode_resume(payload: &[u8], files: &[FileEntry]) -> Result<Vec<F
 
 /// A part of a snapshot, sent after the offer.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) enum Part {
+pub(crate) enum Part {
     Chunk { file: usize, offset: u64, bytes: Bytes },
     FileEnd { file: usize, hash: u128 },
     Done { hash: u128 },
 }
 
 /// Appends the header of a chunk.
-pub(super) fn put_chunk_header(out: &mut impl BufMut, file: usize, offset: u64) {
+pub(crate) fn put_chunk_header(out: &mut impl BufMut, file: usize, offset: u64) {
     out.put_u32_le(u32::try_from(file).expect("files are bounded far below 4 G"));
     out.put_u64_le(offset);
 }
 
-pub(super) fn decode_chunk(payload: &Bytes) -> Result<Part, Malformed> {
+pub(crate) fn decode_chunk(payload: &Bytes) -> Result<Part, Malformed> {
     let mut reader = Reader::new(payload);
     let file = index(&mut reader)?;
     let offset = reader.u64("offset")?;
@@ -197,21 +197,21 @@ pub(super) fn decode_chunk(payload: &Bytes) -> Result<Part, Malformed> {
     Ok(Part::Chunk { file, offset, bytes })
 }
 
-pub(super) fn encode_file_end(file: usize, hash: u128) -> Vec<u8> {
+pub(crate) fn encode_file_end(file: usize, hash: u128) -> Vec<u8> {
     let mut out = Vec::with_capacity(20);
     out.put_u32_le(u32::try_from(file).expect("files are bounded far below 4 G"));
     out.put_u128_le(hash);
     out
 }
 
-pub(super) fn decode_file_end(payload: &[u8]) -> Result<Part, Malformed> {
+pub(crate) fn decode_file_end(payload: &[u8]) -> Result<Part, Malformed> {
     let mut reader = Reader::new(payload);
     let part = Part::FileEnd { file: index(&mut reader)?, hash: reader.u128("hash")? };
     reader.end()?;
     Ok(part)
 }
 
-pub(super) fn decode_done(payload: &[u8]) -> Result<Part, Malformed> {
+pub(crate) fn decode_done(payload: &[u8]) -> Result<Part, Malformed> {
     let mut reader = Reader::new(payload);
     let part = Part::Done { hash: reader.u128("hash")? };
     reader.end()?;

@@ -58,7 +58,7 @@ type Route = (MemberId, MemberId);
 
 impl Transfers {
     /// Lists a transfer of `files` until the result is dropped. `have` is what the receiver already has of them.
-    pub(super) fn track(
+    pub(crate) fn track(
         &self,
         from: MemberId,
         to: MemberId,
@@ -79,7 +79,7 @@ impl Transfers {
     }
 
     /// Records a refusal by `to`, if it is for lack of space. Returns whether that shortage was already known.
-    pub(super) fn record_refusal(&self, to: MemberId, refusal: &Refusal) -> bool {
+    pub(crate) fn record_refusal(&self, to: MemberId, refusal: &Refusal) -> bool {
         let Refusal::NoSpace { needed_bytes, free_bytes } = *refusal else { return false };
         let known = self.shortages().into_iter().find(|shortage| shortage.to == to);
 
@@ -101,7 +101,7 @@ impl Transfers {
 }
 
 /// Counts the bytes of one transfer.
-pub(super) struct Tracker {
+pub(crate) struct Tracker {
     progress: Arc<Mutex<SnapshotProgress>>,
     logged_at: Instant,
 }

@@ -16,10 +16,10 @@ use super::{CHUNK_BYTES, SnapshotError};
 use crate::frame::Kind;
 
 /// A frame to send, or the error that ends the attempt.
-pub(super) type Piece = Result<(Kind, Bytes), SnapshotError>;
+pub(crate) type Piece = Result<(Kind, Bytes), SnapshotError>;
 
 /// Lists the files below `dir`, sorted by name.
-pub(super) fn list(dir: &Path) -> Result<Vec<FileEntry>, SnapshotError> {
+pub(crate) fn list(dir: &Path) -> Result<Vec<FileEntry>, SnapshotError> {
     let mut files = Vec::new();
     list_into(dir, "", &mut files)?;
     files.sort_by(|a, b| a.name.cmp(&b.name));
@@ -47,7 +47,7 @@ fn list_into(dir: &Path, prefix: &str, files: &mut Vec<FileEntry>) -> Result<(),
 
 /// Reads the data that the receiver lacks and sends it into the channel `pieces`. Stores the checksums of the files for
 /// the next attempt. Returns early when the channel is closed.
-pub(super) fn read(
+pub(crate) fn read(
     dir: &Path,
     files: &[FileEntry],
     have: &[FileProgress],

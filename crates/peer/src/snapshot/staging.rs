@@ -49,7 +49,7 @@ struct Progress {
 }
 
 /// An offered snapshot.
-pub(super) struct OfferedSnapshot {
+pub(crate) struct OfferedSnapshot {
     pub from: MemberId,
     pub offer: Offer,
     /// The encoded offer.
@@ -58,7 +58,7 @@ pub(super) struct OfferedSnapshot {
 }
 
 /// Response to an offer.
-pub(super) enum OfferResponse {
+pub(crate) enum OfferResponse {
     /// The transfer was already accepted.
     Accepted,
     /// How much of each file has already been received.
@@ -99,17 +99,17 @@ pub(crate) fn discard(slot: &mut Staging) {
 
 /// Clears the last accepted transfer after the event callback has rejected its files. If the sender offers it again, it
 /// is then received afresh instead of being acknowledged as a duplicate.
-pub(super) fn forget_accepted(slot: &mut Staging) {
+pub(crate) fn forget_accepted(slot: &mut Staging) {
     slot.accepted = None;
 }
 
 /// Returns whether parts of this snapshot have already been received.
-pub(super) fn has_begun(slot: &Staging, identity: u128) -> bool {
+pub(crate) fn has_begun(slot: &Staging, identity: u128) -> bool {
     slot.partial.as_ref().is_some_and(|partial| partial.identity == identity)
 }
 
 /// Checks an offer against the size limit and the free space, and creates the directory for its files.
-pub(super) fn prepare(
+pub(crate) fn prepare(
     slot: &mut Staging,
     config: &PeerConfig,
     offered: &OfferedSnapshot,
@@ -155,7 +155,7 @@ pub(super) fn prepare(
 
 /// Receives the parts of a prepared snapshot. Returns its directory once it is complete, or `None` if the connection
 /// to the sender ends first.
-pub(super) fn take(
+pub(crate) fn take(
     slot: &mut Staging,
     config: &PeerConfig,
     offered: &OfferedSnapshot,

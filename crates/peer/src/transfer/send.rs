@@ -8,36 +8,23 @@ use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::sleep;
 
-use super::SnapshotError;
-use super::offer::{CHUNK_HEADER_BYTES, FileEntry, FileProgress, Offer, decode_resume};
 use super::pace::Pace;
-use super::progress::Tracker;
-use super::source::{self, Piece};
 use crate::backoff::Backoff;
 use crate::codec::Malformed;
 use crate::connection::{ConnectionError, FrameReader, FrameWriter};
-use crate::dial::{DialError, Link, dial_member};
+use crate::dial::{Link, dial_member};
+use crate::dial_error::DialError;
 use crate::event::{Event, SnapshotToSend};
 use crate::frame::Kind;
 use crate::handshake::Refusal;
 use crate::shared::{Peer, Purpose, Shared};
+use crate::snapshot::offer::{CHUNK_HEADER_BYTES, FileEntry, FileProgress, Offer, decode_resume};
+use crate::snapshot::progress::Tracker;
+use crate::snapshot::source::{self, Piece};
+use crate::snapshot::{Outgoing, SnapshotError};
 
 /// Number of frames that are read ahead from the disk.
 const PIECES_AHEAD: usize = 4;
-
-/// A registered snapshot transfer.
-pub(crate) struct Outgoing {
-    serial: u64,
-    cancel: oneshot::Sender<SnapshotError>,
-}
-
-impl Outgoing {
-    /// Cancels the transfer.
-    pub fn cancel(self, reason: SnapshotError) {
-        // Fails if the transfer has already ended.
-        let _ = self.cancel.send(reason);
-    }
-}
 
 /// Reports the outcome of a transfer when dropped, even if its task is aborted.
 struct Report {

@@ -5,15 +5,14 @@ use std::sync::Arc;
 use folkmoot_core::types::MemberId;
 use tokio::sync::{mpsc, oneshot};
 
-use super::offer::{Offer, Part, decode_chunk, decode_done, decode_file_end, encode_resume};
-use super::staging::{self, OfferResponse, OfferedSnapshot, Staging};
 use crate::connection::{ConnectionError, FrameReader, FrameWriter, finish, refuse};
 use crate::event::{Event, Flow};
 use crate::frame::Kind;
 use crate::handshake::{Hello, Refusal};
-use crate::inbound::log_end;
-use crate::listener::Accepted;
+use crate::inbound::{Accepted, log_end};
 use crate::shared::Shared;
+use crate::snapshot::offer::{Offer, Part, decode_chunk, decode_done, decode_file_end, encode_resume};
+use crate::snapshot::staging::{self, OfferResponse, OfferedSnapshot, Staging};
 
 /// Largest number of parts queued for writing; while the queue is full, the connection is not read.
 const PARTS_WAITING: usize = 8;
