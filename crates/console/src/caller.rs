@@ -11,8 +11,11 @@ use folkmoot_client::{Client, Tls};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
+use crate::config::{Config, Connect};
 use crate::error::Result;
-use crate::{Connect, Shared};
+use crate::issuers::IssuerClients;
+use crate::large_registry::LargeRegistry;
+use crate::permits::ClassPermits;
 
 /// The endpoint that stands for the member that embeds the console.
 pub const OWN_MEMBER: &str = "unix://member";
@@ -32,6 +35,15 @@ pub struct Login {
 pub struct Identity {
     pub login: Option<Login>,
     pub address: Option<IpAddr>,
+}
+
+/// The state that all callers of one console share.
+#[derive(Debug)]
+pub struct Shared {
+    pub config: Config,
+    pub permits: ClassPermits,
+    pub issuers: IssuerClients,
+    pub large_registry: LargeRegistry,
 }
 
 /// The caller of one request. Dropping it closes its clients.

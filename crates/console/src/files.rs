@@ -5,10 +5,10 @@ use std::io::Read as _;
 use bytes::Bytes;
 use folkmoot_client::ErrorKind;
 use http::{HeaderValue, Response, header};
+use http_body_util::Full;
+use tonic::body::Body;
 
-use crate::Body;
 use crate::error::{Error, Result};
-use crate::web::content;
 
 /// Names, and contents in gzip.
 const FILES: &[(&str, &[u8])] = include!(concat!(env!("OUT_DIR"), "/files.rs"));
@@ -55,4 +55,14 @@ fn unpack(packed: &[u8]) -> std::io::Result<Bytes> {
     let mut plain = Vec::new();
     flate2::read::GzDecoder::new(packed).read_to_end(&mut plain)?;
     Ok(plain.into())
+}
+
+/// Returns a response with status 200, this content type and this body.
+pub fn content(kind: &'static str, bytes: impl Into<Bytes>) -> Response<Body> {
+    let bytes = bytes.into();
+    let length = bytes.len();
+    let mut response = Response::new(Body::new(Full::new(bytes)));
+    response.headers_mut().insert(header::CONTENT_LENGTH, length.into());
+    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(kind));
+    response
 }

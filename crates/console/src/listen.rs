@@ -14,10 +14,12 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::net::TcpListener;
+use tonic::body::Body;
 
+use crate::console::Console;
 use crate::error::{Error, Result};
 use crate::permits::{Permits, Quota};
-use crate::{Body, Console, web};
+use crate::web;
 
 const CONNECTIONS_MAX: usize = 256;
 const BODY_BYTES_MAX: usize = 3 << 20;

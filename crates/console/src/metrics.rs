@@ -8,9 +8,9 @@ use http::{Request, Uri};
 use http_body_util::{BodyExt as _, Limited};
 use hyper_util::rt::TokioIo;
 use serde::Serialize;
+use tonic::body::Body;
 use tower::ServiceExt as _;
 
-use crate::Body;
 use crate::caller::{CONNECT_TIMEOUT, Caller, OWN_MEMBER, register};
 
 const PATH: &str = "/metrics";

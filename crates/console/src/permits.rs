@@ -8,6 +8,9 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+/// Longest wait for a permit.
+pub const QUEUE_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// Dropping it frees the permit.
 pub struct Permit {
     _of_address: OwnedSemaphorePermit,
@@ -49,6 +52,56 @@ impl Permits {
             Some(Permit { _of_address: of_address, _of_all: of_all })
         };
         tokio::time::timeout(timeout, both).await.ok()?
+    }
+}
+
+/// The resources of a call. Each class has its own permits, so that the status is available while data calls hang.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Class {
+    /// Needs little memory.
+    Small,
+    /// Holds keys and values.
+    Data,
+    /// Parses a configuration, in a process of its own.
+    Worker,
+    /// Waits for a change.
+    Wait,
+    Login,
+    Backup,
+}
+
+/// The permits of each [`Class`].
+#[derive(Debug)]
+pub struct ClassPermits {
+    small: Permits,
+    data: Permits,
+    worker: Permits,
+    wait: Permits,
+    login: Permits,
+    backup: Permits,
+}
+
+impl ClassPermits {
+    pub fn new() -> Self {
+        Self {
+            small: Permits::new(Quota { total: 8, per_address: 6 }),
+            data: Permits::new(Quota { total: 3, per_address: 2 }),
+            worker: Permits::new(Quota { total: 2, per_address: 1 }),
+            wait: Permits::new(Quota { total: 48, per_address: 32 }),
+            login: Permits::new(Quota { total: 4, per_address: 2 }),
+            backup: Permits::new(Quota { total: 2, per_address: 1 }),
+        }
+    }
+
+    pub fn of(&self, class: Class) -> &Permits {
+        match class {
+            Class::Small => &self.small,
+            Class::Data => &self.data,
+            Class::Worker => &self.worker,
+            Class::Wait => &self.wait,
+            Class::Login => &self.login,
+            Class::Backup => &self.backup,
+        }
     }
 }
 

@@ -9,14 +9,16 @@ use bytes::Bytes;
 use folkmoot_client::ErrorKind;
 use folkmoot_client::embedding::ANONYMOUS;
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
-use http_body_util::Full;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use tonic::body::Body;
 
+use crate::api;
 use crate::api::single_sign_on::{self, RETURN_FOLDER};
-use crate::caller::{Caller, Identity, Login};
+use crate::caller::{Caller, Identity, Login, Shared};
+use crate::config::Connect;
 use crate::error::{Error, Result};
-use crate::{Body, Connect, Shared, api, files};
+use crate::files::{self, content};
 
 pub const JSON: &str = "application/json";
 
@@ -189,16 +191,6 @@ fn with_login<B>(request: &Request<B>, login: Option<Login>) -> Result<Response<
         Some(login) => Cookie::Login.set(request, response, &login),
         None => Ok(Cookie::Login.remove(request, response)),
     }
-}
-
-/// Returns a response with status 200, this content type and this body.
-pub fn content(kind: &'static str, bytes: impl Into<Bytes>) -> Response<Body> {
-    let bytes = bytes.into();
-    let length = bytes.len();
-    let mut response = Response::new(Body::new(Full::new(bytes)));
-    response.headers_mut().insert(header::CONTENT_LENGTH, length.into());
-    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(kind));
-    response
 }
 
 fn redirect(to: &str) -> Result<Response<Body>> {

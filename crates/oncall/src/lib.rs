@@ -10,6 +10,7 @@
 
 mod ending;
 pub mod notes;
+mod problem;
 pub mod problems;
 mod scope;
 mod subject;

@@ -20,7 +20,7 @@ use folkmoot_client::rights::SHARED_PREFIX;
 use folkmoot_client::{CATALOG_PREFIX, Client, Delete, Error, KeyChange, KeyValue, Put, Result, Txn};
 use jiff::Timestamp;
 
-use crate::problems::{Problem, ProblemKind};
+use crate::problem::{Problem, ProblemKind};
 use crate::subject::{Subject, SubjectKind};
 
 /// The longest threshold of the kinds that count failures. A survey reads and holds that much history.

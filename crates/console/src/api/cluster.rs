@@ -12,8 +12,9 @@ use serde_json::{Value, json};
 
 use super::{Nothing, short};
 use crate::caller::{CONNECT_TIMEOUT, Caller, OWN_MEMBER};
+use crate::config::MemberState;
 use crate::error::{Error, Result};
-use crate::{MemberState, metrics};
+use crate::metrics;
 
 const CONCURRENT_MEMBERS: usize = 5;
 const CLIENTS_MAX: usize = 200;

@@ -14,6 +14,7 @@ mod services;
 pub mod single_sign_on;
 mod states;
 mod values;
+pub mod worker;
 
 use std::time::{Duration, SystemTime};
 
@@ -24,69 +25,18 @@ use http::{HeaderValue, Response, header};
 use http_body_util::StreamBody;
 use hyper::body::Frame;
 use tokio::time::timeout;
+use tonic::body::Body;
 
 pub use self::cluster::active_alarms;
 use crate::caller::{Caller, Login};
 use crate::error::{Error, Result};
-use crate::permits::{Permit, Permits, Quota};
-use crate::{Body, worker};
+use crate::permits::{Class, Permit, QUEUE_TIMEOUT};
 
 /// Bytes that a call may read from the store, apart from the pages of a scan.
 const READ_BYTES_MAX: usize = 16 << 20;
 /// Size of the arguments of a call that carries no value.
 const SMALL_BYTES_MAX: usize = 64 << 10;
-const QUEUE_TIMEOUT: Duration = Duration::from_secs(10);
 const CALL_TIMEOUT: Duration = Duration::from_secs(20);
-
-/// The resources of a call. Each class has its own permits, so that the status is available while data calls hang.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Class {
-    /// Needs little memory.
-    Small,
-    /// Holds keys and values.
-    Data,
-    /// Parses a configuration, in a process of its own.
-    Worker,
-    /// Waits for a change.
-    Wait,
-    Login,
-    Backup,
-}
-
-/// The permits of each [`Class`].
-#[derive(Debug)]
-pub struct ClassPermits {
-    small: Permits,
-    data: Permits,
-    worker: Permits,
-    wait: Permits,
-    login: Permits,
-    backup: Permits,
-}
-
-impl ClassPermits {
-    pub fn new() -> Self {
-        Self {
-            small: Permits::new(Quota { total: 8, per_address: 6 }),
-            data: Permits::new(Quota { total: 3, per_address: 2 }),
-            worker: Permits::new(Quota { total: 2, per_address: 1 }),
-            wait: Permits::new(Quota { total: 48, per_address: 32 }),
-            login: Permits::new(Quota { total: 4, per_address: 2 }),
-            backup: Permits::new(Quota { total: 2, per_address: 1 }),
-        }
-    }
-
-    fn of(&self, class: Class) -> &Permits {
-        match class {
-            Class::Small => &self.small,
-            Class::Data => &self.data,
-            Class::Worker => &self.worker,
-            Class::Wait => &self.wait,
-            Class::Login => &self.login,
-            Class::Backup => &self.backup,
-        }
-    }
-}
 
 /// The arguments of a call that needs none.
 type Nothing = serde::de::IgnoredAny;

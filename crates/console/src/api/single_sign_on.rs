@@ -1,78 +1,18 @@
 //! Logins at an issuer (decision 66). The attempt travels in a cookie, so any console of the cluster can finish it.
 
-use std::sync::Arc;
-use std::time::Duration;
-
 use folkmoot_client::ErrorKind;
-use folkmoot_oidc::{Attempt, Provider};
+use folkmoot_oidc::Attempt;
 use folkmoot_proto::folkmootpb::Issuer;
-use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::access::{self, Credentials};
-use super::{Class, Effect, QUEUE_TIMEOUT, READ_BYTES_MAX, admit, limit_reads};
+use super::{Class, Effect, READ_BYTES_MAX, admit, limit_reads};
 use crate::caller::{Caller, Login};
 use crate::error::{Error, Result};
-use crate::permits::{Permit, Permits, Quota};
 
 /// The browser returns to this folder of the console, followed by the issuer's name. With one address for all, a hostile
 /// issuer could pass the browser on to another issuer, and would then receive the code of that one.
 pub const RETURN_FOLDER: &str = "login/";
-/// Requests in progress at one issuer. Further ones wait, because many people share an address behind a proxy.
-const ISSUER_QUOTA: Quota = Quota { total: 16, per_address: 8 };
-/// A permit stays taken for at least this long, which bounds the rate at which strangers can call an issuer.
-const TURN_TIME_MIN: Duration = Duration::from_millis(250);
-
-/// The clients of the issuers that the store has listed last.
-#[derive(Debug, Default)]
-pub struct IssuerClients(Mutex<Vec<Arc<IssuerClient>>>);
-
-#[derive(Debug)]
-struct IssuerClient {
-    issuer: Issuer,
-    provider: Provider,
-    permits: Permits,
-}
-
-impl IssuerClient {
-    /// Waits for one of this issuer's permits. The caller must hold no other, so that a slow issuer delays no other call.
-    async fn admit(&self, caller: &Caller) -> Result<Arc<Permit>> {
-        let Some(permit) = self.permits.acquire(caller.identity.address, QUEUE_TIMEOUT).await else {
-            let text = "too many logins wait for this issuer, retry later";
-            return Err(Error::new(ErrorKind::ResourceExhausted, text));
-        };
-
-        // The timer has a task of its own, because a client can cancel its call.
-        let permit = Arc::new(permit);
-        let held = Arc::clone(&permit);
-        tokio::spawn(async move {
-            tokio::time::sleep(TURN_TIME_MIN).await;
-            drop(held);
-        });
-        Ok(permit)
-    }
-}
-
-impl IssuerClients {
-    /// Returns the client with this name. Consumes the list, so that a waiting call keeps no copy of the authorities.
-    fn get(&self, issuers: Vec<Issuer>, name: &str) -> Result<Arc<IssuerClient>> {
-        let Some(issuer) = issuers.iter().find(|issuer| issuer.name == name) else {
-            return Err(Error::new(ErrorKind::NotFound, "no such issuer, reload the page"));
-        };
-
-        let mut clients = self.0.lock();
-        clients.retain(|client| issuers.contains(&client.issuer));
-        if let Some(client) = clients.iter().find(|client| client.issuer == *issuer) {
-            return Ok(Arc::clone(client));
-        }
-
-        let provider = Provider::new(&issuer.url, &issuer.authorities_pem)?;
-        let client =
-            Arc::new(IssuerClient { issuer: issuer.clone(), provider, permits: Permits::new(ISSUER_QUOTA) });
-        clients.push(Arc::clone(&client));
-        Ok(client)
-    }
-}
 
 /// Content of the cookie of a login in progress.
 #[derive(Serialize, Deserialize)]
@@ -117,7 +57,7 @@ pub async fn start(caller: &Caller, origin: &str, arguments: &[u8]) -> Result<(S
     let client = caller.shared.issuers.get(issuers, &issuer)?;
     let redirect = folkmoot_oidc::redirect_url(origin, &format!("{folder}{RETURN_FOLDER}{issuer}"))?;
 
-    let _permit = client.admit(caller).await?;
+    let _permit = client.admit(caller.identity.address).await?;
     let (url, attempt) =
         client.provider.authorize(&client.issuer.client_id, &client.issuer.scopes, redirect).await?;
     Ok((url, PendingLogin { issuer, attempt }))
@@ -139,7 +79,7 @@ pub async fn finish(
     let client = caller.shared.issuers.get(issuers, &issuer)?;
 
     // The permit also covers the member's part, which may wait for the issuer's keys.
-    let _permit = client.admit(caller).await?;
+    let _permit = client.admit(caller.identity.address).await?;
     let id_token = client.provider.redeem(&client.issuer.client_id, code).await?;
     let credentials = Credentials { user: issuer, password: id_token.text };
     let login = access::log_in(&caller.anonymous(), credentials).await?;

@@ -22,7 +22,6 @@ mod elections;
 mod horizon;
 mod index;
 mod jobs;
-mod kind;
 mod leaders;
 mod locks;
 mod queues;
@@ -31,7 +30,7 @@ mod services;
 mod shards;
 mod tracked;
 
-pub use kind::{Problem, ProblemKind};
+pub use crate::problem::{Problem, ProblemKind};
 pub use services::Services;
 
 /// Longest round of [`Survey::problems`].

@@ -10,7 +10,8 @@ use super::members::Merger;
 use super::recipes::{RECIPES_MAX, Recipes};
 use super::selection::Selection;
 use super::{Event, EventKind, Newest, translate};
-use crate::{Scope, Subject, SubjectKind};
+use crate::scope::Scope;
+use crate::subject::{Subject, SubjectKind};
 
 const INSTANCE: &str = "services/prod/web/a";
 const REVISION: i64 = 7;

@@ -258,7 +258,7 @@ impl Problem {
     }
 
     /// Replaces the command by one that lists `key`, which lies outside the keys of the subject.
-    pub(super) fn about_key(self, key: &str) -> Self {
+    pub(crate) fn about_key(self, key: &str) -> Self {
         Self { command: format!("folkmoot get --keys-only {}", argument(key)), ..self }
     }
 
@@ -298,7 +298,7 @@ mod tests {
 
     #[test]
     fn every_kind_has_one_name_and_is_in_the_reference() {
-        let page = include_str!("../../../../docs/on-call-reference.md");
+        let page = include_str!("../../../docs/on-call-reference.md");
         assert!(ProblemKind::ALL.is_sorted());
         for kind in ProblemKind::ALL {
             assert_eq!(serde_json::json!(kind), kind.name());

@@ -15,10 +15,10 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-use crate::api::Effect;
-use crate::caller::{Caller, Identity, register};
+use super::{Effect, run};
+use crate::caller::{Caller, Identity, Shared, register};
+use crate::config::Connect;
 use crate::error::{Error, Result};
-use crate::{Connect, Console, api};
 
 const RESULT_BYTES_MAX: u64 = 16 << 20;
 
@@ -70,35 +70,29 @@ pub async fn call(caller: &Caller, name: &str, arguments: &[u8], effect: Effect)
     })
 }
 
-impl Console {
-    /// Runs one call as the [worker](crate::Config::worker) of another process. The process must exit afterwards.
-    ///
-    /// # Errors
-    /// If the standard streams do not come from a console.
-    pub fn work(self) -> io::Result<()> {
-        // Standard error is a socket, which carries the job and its result.
-        let mut parent = UnixStream::from(io::stderr().as_fd().try_clone_to_owned()?);
-        let mut job = Vec::new();
-        parent.read_to_end(&mut job)?;
-        let Job { identity, name, arguments } = serde_json::from_slice(&job)?;
+/// The worker's side of [`call`].
+pub fn work(shared: Arc<Shared>) -> io::Result<()> {
+    // Standard error is a socket, which carries the job and its result.
+    let mut parent = UnixStream::from(io::stderr().as_fd().try_clone_to_owned()?);
+    let mut job = Vec::new();
+    parent.read_to_end(&mut job)?;
+    let Job { identity, name, arguments } = serde_json::from_slice(&job)?;
 
-        // If the parent is a member, standard input and output are connections to it. Each can be taken once.
-        let sockets = Mutex::new(vec![
-            io::stdin().as_fd().try_clone_to_owned()?,
-            io::stdout().as_fd().try_clone_to_owned()?,
-        ]);
-        let connect: Connect = Arc::new(move || {
-            let socket = sockets.lock().pop().ok_or(io::ErrorKind::ConnectionReset)?;
-            Ok(socket.into())
-        });
-        let is_inside_member = self.0.config.endpoints.is_empty();
-        let connect = is_inside_member.then_some(connect);
+    // If the parent is a member, standard input and output are connections to it. Each can be taken once.
+    let sockets = Mutex::new(vec![
+        io::stdin().as_fd().try_clone_to_owned()?,
+        io::stdout().as_fd().try_clone_to_owned()?,
+    ]);
+    let connect: Connect = Arc::new(move || {
+        let socket = sockets.lock().pop().ok_or(io::ErrorKind::ConnectionReset)?;
+        Ok(socket.into())
+    });
+    let is_inside_member = shared.config.endpoints.is_empty();
+    let connect = is_inside_member.then_some(connect);
 
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let result =
-            runtime.block_on(api::run(&Caller::new(self.0, identity, connect), &name, arguments.as_bytes()));
-        runtime.shutdown_background();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let result = runtime.block_on(run(&Caller::new(shared, identity, connect), &name, arguments.as_bytes()));
+    runtime.shutdown_background();
 
-        parent.write_all(&serde_json::to_vec(&result)?)
-    }
+    parent.write_all(&serde_json::to_vec(&result)?)
 }
