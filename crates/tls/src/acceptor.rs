@@ -11,14 +11,17 @@ use tokio_rustls::rustls::sign::SingleCertAndKey;
 use tokio_rustls::rustls::{self, ServerConfig};
 use tokio_rustls::{LazyConfigAcceptor, TlsStream};
 
-use crate::error::explain;
+use crate::certificate::Certificate;
+use crate::error::{TlsError, explain};
 use crate::files::{Identity, SettingFile};
+use crate::options::{TlsOptions, TlsProtocol};
 use crate::protocol::Protocol;
 use crate::reload::Reloaded;
 use crate::revocation::Revocations;
+use crate::socket::Socket;
 use crate::state::{Credentials, TlsState};
+use crate::stream::Stream;
 use crate::verify::{Remote, verifier, with_remote};
-use crate::{Certificate, Socket, Stream, TlsError, TlsOptions, TlsProtocol};
 
 /// First byte of every TLS connection: the type of a handshake record.
 const HANDSHAKE_RECORD: u8 = 22;

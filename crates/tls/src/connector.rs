@@ -11,13 +11,16 @@ use tokio_rustls::rustls::sign::SingleCertAndKey;
 use tokio_rustls::rustls::{CertificateError, ClientConfig};
 use tokio_rustls::{TlsConnector, TlsStream};
 
+use crate::error::TlsError;
 use crate::files::{Identity, SettingFile, authorities_of_the_system};
+use crate::options::{TlsOptions, TlsProtocol};
 use crate::protocol::Protocol;
 use crate::reload::Reloaded;
 use crate::revocation::Revocations;
+use crate::socket::Socket;
 use crate::state::{Credentials, TlsState};
+use crate::stream::Stream;
 use crate::verify::{Remote, verifier, with_remote};
-use crate::{Socket, Stream, TlsError, TlsOptions, TlsProtocol};
 
 /// Opens TLS connections to other servers. Clones share the loaded certificates. The default trusts no certificate
 /// authority, so it cannot connect to any server.

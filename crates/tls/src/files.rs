@@ -10,7 +10,9 @@ use tokio_rustls::rustls::pki_types::{CertificateDer, UnixTime};
 use tokio_rustls::rustls::sign::CertifiedKey;
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
-use crate::{Certificate, TlsError, TlsOptions};
+use crate::certificate::Certificate;
+use crate::error::TlsError;
+use crate::options::TlsOptions;
 
 const NO_CERTIFICATE: &str = "no certificate found, expected PEM with \"-----BEGIN CERTIFICATE-----\"";
 

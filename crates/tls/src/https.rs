@@ -8,10 +8,11 @@ use folkmoot_trust::{Trust, Verifier};
 use tokio_rustls::rustls::client::Resumption;
 use tokio_rustls::rustls::{CertificateError, ClientConfig};
 
+use crate::error::TlsError;
 use crate::files::{SettingFile, authorities_of_the_system};
+use crate::options::TlsProtocol;
 use crate::protocol::Protocol;
 use crate::reload::Reloaded;
-use crate::{TlsError, TlsProtocol};
 
 /// Returns the configuration of an HTTP/1.1 client without a certificate. It trusts the authorities in `ca_file`, which
 /// is read again when it changes, or else those of the system.

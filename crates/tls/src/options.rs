@@ -4,7 +4,8 @@ use std::num::NonZeroU16;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::{Certificate, TlsError};
+use crate::certificate::Certificate;
+use crate::error::TlsError;
 
 /// TLS files and rules for either client connections or peer connections.
 ///

@@ -6,7 +6,8 @@ use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
 use tokio_rustls::rustls::version::{TLS12, TLS13};
 use tokio_rustls::rustls::{SupportedCipherSuite, SupportedProtocolVersion};
 
-use crate::{TlsError, TlsProtocol};
+use crate::error::TlsError;
+use crate::options::TlsProtocol;
 
 /// Weak cipher suites that etcd accepts but Folkmoot does not support.
 const WEAK: [&str; 16] = [

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use parking_lot::RwLock;
 
-use crate::TlsError;
+use crate::error::TlsError;
 
 /// Interval at which the files are checked for changes.
 const CHECK_INTERVAL: Duration = if cfg!(test) { Duration::from_millis(10) } else { Duration::from_secs(1) };

@@ -21,7 +21,7 @@ use x509_parser::prelude::FromDer as _;
 use x509_parser::revocation_list::CertificateRevocationList;
 use x509_parser::time::ASN1Time;
 
-use crate::TlsError;
+use crate::error::TlsError;
 use crate::files::SettingFile;
 use crate::reload::Reloaded;
 

@@ -9,8 +9,10 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use rcgen::{CertificateParams, DistinguishedName, DnType, KeyPair, date_time_ymd};
 use tokio_rustls::rustls::crypto::ring;
 
+use crate::certificate::Certificate;
+use crate::error::TlsError;
 use crate::files::{Identity, is_valid_now};
-use crate::{Certificate, TlsError, TlsOptions, TlsProtocol};
+use crate::options::{TlsOptions, TlsProtocol};
 
 const YEARS: std::ops::RangeInclusive<u32> = 1..=1000;
 const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);

@@ -8,9 +8,10 @@ use tokio_rustls::rustls::crypto::CryptoProvider;
 use tokio_rustls::rustls::pki_types::{CertificateDer, UnixTime};
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
+use crate::error::TlsError;
 use crate::files::{Identity, SettingFile};
+use crate::options::TlsOptions;
 use crate::revocation::Revocations;
-use crate::{TlsError, TlsOptions};
 
 /// End of the validity of a certificate. Sorts by time.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -7,8 +7,9 @@ use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_rustls::TlsStream;
 
+use crate::certificate::Certificate;
 use crate::revocation::OpenConnection;
-use crate::{Certificate, Socket};
+use crate::socket::Socket;
 
 /// A connection that is ready for data. It ends with an error once a certificate of the other side is revoked.
 ///

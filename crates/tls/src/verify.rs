@@ -8,8 +8,9 @@ use folkmoot_trust::{CertificateId, Trust, Verifier};
 use tokio_rustls::rustls::CertificateError;
 use tokio_rustls::rustls::crypto::CryptoProvider;
 
+use crate::certificate::Certificate;
+use crate::options::TlsOptions;
 use crate::revocation::Revocations;
-use crate::{Certificate, TlsOptions};
 
 /// The findings of the verifier in one handshake.
 #[derive(Default)]

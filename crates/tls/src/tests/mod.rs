@@ -13,7 +13,11 @@ use tempfile::TempDir;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream, UnixStream};
 
-use crate::{AcceptError, Acceptor, Connector, Stream, TlsError, TlsOptions, TlsProtocol, explain};
+use crate::acceptor::{AcceptError, Acceptor};
+use crate::connector::Connector;
+use crate::error::{TlsError, explain};
+use crate::options::{TlsOptions, TlsProtocol};
+use crate::stream::Stream;
 
 const HOST: &str = "127.0.0.1";
 
