@@ -6,9 +6,7 @@ use std::sync::Arc;
 use folkmoot_bridge as bridge;
 use pyo3::prelude::*;
 
-use crate::config::Candidate;
 use crate::exit::InterpreterGuard;
-use crate::registry::Probe;
 
 /// A Python callable that serves as a health check, a configuration check or a log handler. A check may report its
 /// result after the callable has returned.
@@ -23,7 +21,7 @@ impl fmt::Debug for Callback {
 impl Callback {
     /// Calls the Python callable with `argument`. If the call fails, `argument` is dropped unanswered, which counts as
     /// a failed check.
-    fn invoke<Q: pyo3::PyClass + Into<PyClassInitializer<Q>>>(&self, argument: Q) {
+    pub(crate) fn invoke<Q: pyo3::PyClass + Into<PyClassInitializer<Q>>>(&self, argument: Q) {
         let Some(_visit) = InterpreterGuard::begin() else { return };
         Python::try_attach(|py| {
             let invoked = Bound::new(py, argument).and_then(|argument| self.0.bind(py).call1((argument,)));
@@ -58,16 +56,4 @@ impl bridge::Log for Callback {
 #[pyo3(name = "_log_to")]
 pub(crate) fn log_to(log: Py<PyAny>) -> bool {
     bridge::log_to(Arc::new(Callback(log)))
-}
-
-impl bridge::ConfigCheck for Callback {
-    fn check(&self, candidate: bridge::Candidate) {
-        self.invoke(Candidate::new(candidate));
-    }
-}
-
-impl bridge::HealthCheck for Callback {
-    fn check(&self, probe: bridge::Probe) {
-        self.invoke(Probe::new(probe));
-    }
 }

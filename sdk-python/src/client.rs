@@ -6,6 +6,7 @@ use pyo3::prelude::*;
 use crate::config::Config;
 use crate::convert::{Get, Keys, PutResult, Txn, bytes, delete, duration, durations, named};
 use crate::error::Raise as _;
+use crate::macros::calls;
 use crate::pending::{Pending, start, start_short};
 use crate::recipes::{Claims, Stm};
 use crate::registry::Registry;
@@ -60,27 +61,6 @@ fn lock_mode((mode, limit): (String, u32)) -> PyResult<bridge::LockMode> {
 
 #[pyclass(frozen, module = "folkmoot._native")]
 pub(crate) struct Client(bridge::Client);
-
-/// Defines methods that pass their arguments to `folkmoot-bridge` and start a call. A method marked `as detached`
-/// continues if it is cancelled.
-macro_rules! calls {
-    ($class:ident {
-        $($name:ident($($arg:ident: $type:ty $(=> $pass:expr)?),*) $(as $wrapper:ident)?;)*
-    } $(and { $($rest:tt)* })?) => {
-        #[pymethods]
-        impl $class {
-            $($($rest)*)?
-            $(fn $name(&self, py: Python<'_>, $($arg: $type),*) -> PyResult<Pending> {
-                let handle = self.0.clone();
-                $($(let $arg = $pass;)?)*
-                let call = async move { handle.$name($($arg),*).await };
-                $(let call = $crate::trace::start_now(py, || folkmoot_bridge::$wrapper(call))?;)?
-                start(py, call)
-            })*
-        }
-    };
-}
-pub(crate) use calls;
 
 calls! { Client {
     verify();

@@ -7,11 +7,10 @@ use folkmoot_bridge as bridge;
 use pyo3::prelude::*;
 
 use crate::callback::Callback;
-use crate::client::calls;
 use crate::convert::{ToPy as _, durations};
 use crate::error::Raise as _;
+use crate::macros::{calls, class};
 use crate::pending::{Pending, start};
-use crate::recipes::class;
 use crate::stream::Stream;
 
 type PublishTuple = (Option<i64>, String, bool, BTreeMap<String, String>, Option<i64>, Option<i64>);
@@ -145,5 +144,11 @@ impl ConfigReader {
 
     fn stop(&self) {
         self.0.stop();
+    }
+}
+
+impl bridge::ConfigCheck for Callback {
+    fn check(&self, candidate: bridge::Candidate) {
+        self.invoke(Candidate::new(candidate));
     }
 }

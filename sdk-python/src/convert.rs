@@ -12,7 +12,6 @@ use pyo3::types::{PyBytes, PyString, PyTuple, PyType};
 use pyo3::{ffi, intern};
 
 use crate::error::exception;
-use crate::stream::Stream;
 
 /// A result that can be converted to a Python object.
 pub(crate) trait ToPy {
@@ -399,29 +398,6 @@ impl ToPy for bridge::ConfigEventRecord {
             Self::Fresh => tuple(py, ["fresh".to_owned().to_py(py)?]),
         }
     }
-}
-
-/// Converts handles to their Python classes.
-macro_rules! handles {
-    ($($type:path => $class:ty),* $(,)?) => {
-        $(impl ToPy for $type {
-            fn to_py(self, py: Python<'_>) -> PyResult<Py<PyAny>> {
-                Ok(Bound::new(py, <$class>::from(self))?.into_any().unbind())
-            }
-        })*
-    };
-}
-handles! {
-    bridge::WatchStream => Stream,
-    bridge::LeaderStream => Stream,
-    bridge::ServiceStream => Stream,
-    bridge::SnapshotStream => Stream,
-    bridge::Session => crate::recipes::Session,
-    bridge::Held => crate::recipes::Held,
-    bridge::View => crate::recipes::View,
-    bridge::Registration => crate::registry::Registration,
-    bridge::Balancer => crate::registry::Balancer,
-    bridge::ConfigReader => crate::config::ConfigReader,
 }
 
 pub(crate) fn bytes(bytes: &[u8]) -> Bytes {

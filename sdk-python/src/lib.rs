@@ -17,6 +17,7 @@ mod config;
 mod convert;
 mod error;
 mod exit;
+mod macros;
 mod metrics;
 mod os;
 mod pending;

@@ -3,26 +3,11 @@
 use folkmoot_bridge as bridge;
 use pyo3::prelude::*;
 
-use crate::client::calls;
 use crate::convert::{ToPy as _, Txn, bytes, duration, durations};
 use crate::error::Raise as _;
+use crate::macros::{calls, class};
 use crate::pending::{Pending, start};
 use crate::stream::Stream;
-
-/// Defines Python classes that wrap `folkmoot-bridge` handles.
-macro_rules! class {
-    ($($name:ident)*) => {$(
-        #[pyclass(frozen, module = "folkmoot._native")]
-        pub(crate) struct $name(bridge::$name);
-
-        impl From<bridge::$name> for $name {
-            fn from(handle: bridge::$name) -> Self {
-                Self(handle)
-            }
-        }
-    )*};
-}
-pub(crate) use class;
 
 class! { Session Mutex Election Held Claims View Stm }
 

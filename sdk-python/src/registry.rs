@@ -7,11 +7,10 @@ use folkmoot_bridge as bridge;
 use pyo3::prelude::*;
 
 use crate::callback::Callback;
-use crate::client::calls;
 use crate::convert::{ToPy as _, bytes, duration, durations, health, named};
 use crate::error::Raise as _;
+use crate::macros::{calls, class};
 use crate::pending::{Pending, start};
-use crate::recipes::class;
 use crate::stream::Stream;
 
 class! { Registry Registration Balancer Pick }
@@ -144,5 +143,11 @@ impl Pick {
 
     fn finish(&self, py: Python<'_>, success: bool, latency: Option<f64>) -> PyResult<()> {
         self.0.finish(success, durations(latency)?).raise(py)
+    }
+}
+
+impl bridge::HealthCheck for Callback {
+    fn check(&self, probe: bridge::Probe) {
+        self.invoke(Probe::new(probe));
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use folkmoot_bridge as bridge;
 use pyo3::prelude::*;
 
-use crate::convert::ToPy as _;
+use crate::convert::ToPy;
 use crate::error::Raise as _;
 use crate::pending::{Pending, start};
 
@@ -38,6 +38,12 @@ macro_rules! streams {
 
             fn stop(&self) {
                 Self::stop(self);
+            }
+        }
+
+        impl ToPy for bridge::$name {
+            fn to_py(self, py: Python<'_>) -> PyResult<Py<PyAny>> {
+                Ok(Bound::new(py, Stream::from(self))?.into_any().unbind())
             }
         }
 

@@ -12,7 +12,7 @@ use folkmoot_client as sdk;
 use crate::error::BridgeError;
 use crate::ffi_guard::{OwnedByProcess, Result, ffi_call, ffi_future};
 use crate::held::{Held, Holders, Resource};
-use crate::registry::Registrations;
+use crate::registrations::Registrations;
 
 const AUTO_SYNC_MIN: Duration = Duration::from_secs(1);
 

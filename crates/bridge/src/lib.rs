@@ -71,6 +71,7 @@ mod kv;
 mod log;
 mod mutex;
 mod recipes;
+mod registrations;
 mod registry;
 mod session;
 mod shared_task;

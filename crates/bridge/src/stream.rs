@@ -179,17 +179,17 @@ macro_rules! stream {
             ///
             /// # Cancel safety
             /// The future may be dropped and the method called again; nothing is lost.
-            pub async fn ready(&self) -> Result<(), $crate::BridgeError> {
+            pub async fn ready(&self) -> Result<(), $crate::error::BridgeError> {
                 self.0.ready().await
             }
 
             /// Returns an item, or `None` if there is none yet. An error is returned once, and ends the stream.
-            pub fn take(&self) -> Result<Option<$item>, $crate::BridgeError> {
+            pub fn take(&self) -> Result<Option<$item>, $crate::error::BridgeError> {
                 self.0.take()
             }
 
             /// Returns whether the stream has ended.
-            pub fn done(&self) -> Result<bool, $crate::BridgeError> {
+            pub fn done(&self) -> Result<bool, $crate::error::BridgeError> {
                 self.0.done()
             }
 
