@@ -8,7 +8,6 @@ use super::call::{buffer, bytes, call, fail, maybe_millis, signed};
 use super::kv::{
     DeleteIn, DeleteOut, GetIn, GetOut, Header, PutIn, PutOut, TxnIn, TxnOut, WatchBatch, WatchIn, unknown,
 };
-use super::session::{Leader, LeaderStream, Session, leader};
 use super::stream::stream;
 
 #[napi(object)]
@@ -175,40 +174,5 @@ impl Client {
         let options = bridge::WatchOptions::try_from(&watch)?;
         let client = self.0.clone();
         call(env, cancel, async move { client.watch(keys, options).await }, WatchStream)
-    }
-
-    #[napi]
-    pub fn session<'e>(
-        &self,
-        env: &'e Env,
-        ttl_ms: Option<f64>,
-        allow_short_ttl: bool,
-        cancel: Option<u32>,
-    ) -> Result<PromiseRaw<'e, Session>> {
-        let client = self.0.clone();
-        let options = bridge::SessionOptions { ttl: maybe_millis(ttl_ms)?, allow_short_ttl };
-        call(env, cancel, async move { client.session(options).await }, Session)
-    }
-
-    #[napi]
-    pub fn leader<'e>(
-        &self,
-        env: &'e Env,
-        name: String,
-        cancel: Option<u32>,
-    ) -> Result<PromiseRaw<'e, Option<Leader>>> {
-        let client = self.0.clone();
-        call(env, cancel, async move { client.leader(name).await }, leader)
-    }
-
-    #[napi]
-    pub fn observe<'e>(
-        &self,
-        env: &'e Env,
-        name: String,
-        cancel: Option<u32>,
-    ) -> Result<PromiseRaw<'e, LeaderStream>> {
-        let client = self.0.clone();
-        call(env, cancel, async move { client.observe(name).await }, LeaderStream)
     }
 }

@@ -161,6 +161,41 @@ impl AcquireIn {
 
 #[napi]
 impl Client {
+    #[napi]
+    pub fn session<'e>(
+        &self,
+        env: &'e Env,
+        ttl_ms: Option<f64>,
+        allow_short_ttl: bool,
+        cancel: Option<u32>,
+    ) -> Result<PromiseRaw<'e, Session>> {
+        let client = self.0.clone();
+        let options = bridge::SessionOptions { ttl: maybe_millis(ttl_ms)?, allow_short_ttl };
+        call(env, cancel, async move { client.session(options).await }, Session)
+    }
+
+    #[napi]
+    pub fn leader<'e>(
+        &self,
+        env: &'e Env,
+        name: String,
+        cancel: Option<u32>,
+    ) -> Result<PromiseRaw<'e, Option<Leader>>> {
+        let client = self.0.clone();
+        call(env, cancel, async move { client.leader(name).await }, leader)
+    }
+
+    #[napi]
+    pub fn observe<'e>(
+        &self,
+        env: &'e Env,
+        name: String,
+        cancel: Option<u32>,
+    ) -> Result<PromiseRaw<'e, LeaderStream>> {
+        let client = self.0.clone();
+        call(env, cancel, async move { client.observe(name).await }, LeaderStream)
+    }
+
     #[allow(clippy::too_many_arguments, reason = "JavaScript passes the arguments one by one")]
     #[napi]
     pub fn lock<'e>(
