@@ -1,17 +1,20 @@
 //! The rules by which a member and an agent share their resources among *owners*, such as users or addresses.
 //!
+//! - [`FairQueue`] decides whose work starts next.
 //! - [`Shares`] refuses a resource that cannot be taken back, such as leases or registrations.
 //! - [`evictions`] selects the connections to close when there are too many.
 //! - [`heaviest`] selects the connections to close when they use too much memory.
 //!
-//! This crate performs no I/O and reads no clock. Its callers keep the tables.
+//! This crate performs no I/O and reads no clock.
 
 mod closing;
+mod fair_queue;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 pub use closing::{Connection, evictions, heaviest};
+pub use fair_queue::{FairQueue, Flow, Permit, Width};
 
 /// A resource is scarce once only this fraction (1/n) of it is free.
 const SCARCE_DIVISOR: usize = 8;
