@@ -31,7 +31,8 @@ pub fn check_call(
         return Err(status(Error::NotCapable));
     }
     // A placeholder has neither data nor the users to check a permission.
-    let may_have_placeholder = node.damage().started_on_placeholder && !node.status().accepts_clients();
+    let may_have_placeholder =
+        node.disk().damage().started_on_placeholder && !node.status().accepts_clients();
     let only_reports = method == Some(Method::Status) || service == ServiceName::Health;
     if !service.is_for_operators() || (may_have_placeholder && !only_reports) {
         check_in_service(node, metadata)?;
@@ -69,7 +70,7 @@ fn may_outlast_election(node: &NodeHandle, method: Option<Method>, metadata: &He
 fn check_in_service(node: &NodeHandle, metadata: &HeaderMap) -> Result<(), tonic::Status> {
     let reason = match node.status().out_of_service() {
         Some(outage) => outage.to_string(),
-        None if node.damage().refuses_clients() => OutOfService::Damaged.to_string(),
+        None if node.disk().damage().refuses_clients() => OutOfService::Damaged.to_string(),
         None if node.status().accepts_clients() => return Ok(()),
         None => "it is starting".into(),
     };
@@ -102,7 +103,7 @@ pub async fn check_quota(node: &NodeHandle, caller: &Caller, cost: u64) -> Resul
     let size = node.status().engine_total_bytes().saturating_add(cost);
     let is_over_quota = node.settings().quota_bytes.is_some_and(|quota| size >= quota);
     // `space` is `None` without `--compact-near-quota`.
-    let cannot_reclaim = || node.space().is_none_or(Space::is_full);
+    let cannot_reclaim = || node.admission().space().is_none_or(Space::is_full);
     let is_full = is_over_quota && cannot_reclaim();
     if cost == 0 || !is_full {
         return Ok(());

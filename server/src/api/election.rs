@@ -233,7 +233,7 @@ impl Observer {
 
     /// Starts a watch without a permission check, because `observe` checks the whole stream.
     fn watch(&self, key: Bytes, range_end: Bytes, start_revision: i64) -> WatchStream {
-        let stream = self.recipe.node().watch();
+        let stream = self.recipe.node().watches().open();
         let request = CreateRequest { key, range_end, start_revision, ..CreateRequest::default() };
         stream.create(request, None);
         stream

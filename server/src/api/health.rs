@@ -42,7 +42,7 @@ impl health_server::Health for Health {
         let serving = if is_known_service { ServingStatus::Serving } else { ServingStatus::ServiceUnknown };
         let current_status = stream::once(async move { Ok(HealthCheckResponse { status: serving as i32 }) });
 
-        let mut stopping = self.node.stopping();
+        let mut stopping = self.node.lifecycle().stopping();
         // The status does not change until the server stops, which ends the stream.
         let end = stream::once(async move {
             let _ = stopping.wait_for(|stopping| *stopping).await;

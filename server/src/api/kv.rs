@@ -228,9 +228,11 @@ impl Kv {
         let result = self.node.propose(caller, Command::new(Kind::Compact, encoded)).await;
         if request.physical {
             match result {
-                Ok(_) => self.node.storage().garbage_collected(request.revision).await?,
+                Ok(_) => self.node.disk().storage().garbage_collected(request.revision).await?,
                 // As in etcd, wait for any compaction in progress even though this request was rejected.
-                Err(CallError::Request(Error::Compacted)) => self.node.storage().garbage_idle().await?,
+                Err(CallError::Request(Error::Compacted)) => {
+                    self.node.disk().storage().garbage_idle().await?
+                }
                 // The error is returned below.
                 Err(_) => {}
             }

@@ -72,7 +72,7 @@ async fn keep_alive(
     // revoked.
     let header = node.header_now();
     let renewed = match LeaseId::from_wire(request.id) {
-        Some(id) => node.lease_renew(caller, id).await.map_err(status)?,
+        Some(id) => node.leases().renew(caller, id).await.map_err(status)?,
         // No such lease can exist, but still require authentication, because the response header reveals cluster state.
         None => {
             node.authenticator().check_user(caller).map_err(status)?;
@@ -91,7 +91,7 @@ pub async fn time_to_live(
     pb::LeaseTimeToLiveRequest { id, keys }: pb::LeaseTimeToLiveRequest,
 ) -> Result<pb::LeaseTimeToLiveResponse, Status> {
     if let Some(lease) = LeaseId::from_wire(id) {
-        return Ok(node.lease_time_to_live(caller, lease, keys).await?);
+        return Ok(node.leases().time_to_live(caller, lease, keys).await?);
     }
 
     node.authenticator().check_user(caller).map_err(status)?;
@@ -165,7 +165,7 @@ impl lease_server::Lease for Lease {
         &self,
         request: Request<pb::LeaseLeasesRequest>,
     ) -> Answer<pb::LeaseLeasesResponse> {
-        let (leases, revision) = self.node.lease_list(&caller_of(&request)).await.map_err(status)?;
+        let (leases, revision) = self.node.leases().list(&caller_of(&request)).await.map_err(status)?;
         // There may be a million leases to sort.
         let leases =
             in_background(WorkLength::Short, move || soonest_first(Arc::unwrap_or_clone(leases))).await;

@@ -55,10 +55,10 @@ impl BoundLeases {
 impl Drop for BoundLeases {
     fn drop(&mut self) {
         let usage = self.charge.usage();
-        if usage.ending.get() == Some(&Ending::Vanished) && !*self.node.stopping().borrow() {
+        if usage.ending.get() == Some(&Ending::Vanished) && !*self.node.lifecycle().stopping().borrow() {
             tracing::debug!(peer = ?usage.peer, "client with bound leases disconnected without a goodbye");
             let leases = self.last_renewed.drain().collect();
-            self.node.notify_core(Input::ClientDisconnected { leases, caller: self.caller.clone() });
+            self.node.core().notify(Input::ClientDisconnected { leases, caller: self.caller.clone() });
         }
     }
 }

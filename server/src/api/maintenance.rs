@@ -44,7 +44,7 @@ impl Maintenance {
 
     /// Refuses to copy or rewrite a damaged database. The result would pass for an intact one.
     fn check_intact(&self) -> Result<(), Status> {
-        if self.node.damage().current().is_some() {
+        if self.node.disk().damage().current().is_some() {
             return Err(Status::data_loss(
                 "this member has damaged data: run 'folkmoot inspect' for the next step",
             ));
@@ -195,7 +195,7 @@ impl maintenance_server::Maintenance for Maintenance {
     async fn move_leader(&self, request: Request<pb::MoveLeaderRequest>) -> Answer<pb::MoveLeaderResponse> {
         self.check_root("MoveLeader", &request)?;
         let target = MemberId(request.into_inner().target_id);
-        self.node.transfer_leader(target).await.map_err(status)?;
+        self.node.core().transfer_leader(target).await.map_err(status)?;
         Ok(Response::new(pb::MoveLeaderResponse { header: None }))
     }
 

@@ -148,7 +148,7 @@ impl Recipe {
 
     /// Waits until a key is deleted, at this revision or later.
     async fn wait_deleted(&self, key: Bytes, revision: i64) -> Result<(), Status> {
-        let mut stream = self.node.watch();
+        let mut stream = self.node.watches().open();
         let request = CreateRequest {
             key,
             start_revision: revision,

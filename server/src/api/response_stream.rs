@@ -30,7 +30,7 @@ where
     F: Fn(Q) -> W + Send + 'static,
     W: Future<Output = Result<A, Status>> + Send + 'static,
 {
-    let stopping = node.stopping();
+    let stopping = node.lifecycle().stopping();
     let call = OrderedResponses {
         requests,
         respond,

@@ -44,9 +44,9 @@ pub async fn stream(
     acquire_permit().await;
     let permit = node.budgets().copies.permit().await;
     // Every acknowledged write is already in the storage queue, so it reaches the engine before `run` returns.
-    let engine = node.storage().run(Arc::clone).await.map_err(status)?;
+    let engine = node.disk().storage().run(Arc::clone).await.map_err(status)?;
 
-    let path = node.data_dir().temp_path("snapshot");
+    let path = node.disk().data_dir().temp_path("snapshot");
     let member_id = node.member_id();
     let expected_bytes = node.status().engine_live_bytes();
     let start = Instant::now();
@@ -74,7 +74,7 @@ pub async fn stream(
     });
     let written = writing.await;
     if let Err(SnapshotError::Storage(error)) = &written {
-        node.damage().check(error);
+        node.disk().damage().check(error);
     }
     let (total_bytes, sha256, file, permit) = written.map_err(SnapshotError::into_status)?;
     drop(cancel_on_drop);
@@ -143,7 +143,7 @@ struct Parts {
 impl Parts {
     /// Returns the next message, and the remainder unless that message is the last.
     async fn next(mut self) -> Result<(pb::SnapshotResponse, Option<Self>), Status> {
-        if *self.node.stopping().borrow() {
+        if *self.node.lifecycle().stopping().borrow() {
             return Err(status(Error::Stopped));
         }
 

@@ -37,7 +37,7 @@ impl Upgrade {
             return Err(status(Error::NotLeader));
         }
 
-        self.node.notify_core(Input::Finalize);
+        self.node.core().notify(Input::Finalize);
         let deadline = Instant::now() + FINALIZE_WITHIN + COMMIT_WITHIN;
         while published.entry_format() < format {
             if Instant::now() >= deadline {

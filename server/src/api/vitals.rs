@@ -33,7 +33,7 @@ pub fn vitals(node: &NodeHandle) -> Vitals {
         time_ms: jiff::Timestamp::now().as_millisecond(),
         disconnected_peers: disconnected.map(|id| id.0).collect(),
         corrupt: node.status().corrupt(),
-        data_missing: disk.is_none() || !node.data_dir().is_in_place(),
+        data_missing: disk.is_none() || !node.disk().data_dir().is_in_place(),
         disk_free_bytes: disk.map_or(0, |disk| disk.free_bytes),
         disk_reserved_bytes: disk.map_or(0, |disk| disk.reserved_bytes()),
         out_of_service: outage.map(|outage| outage.cause.to_string()).unwrap_or_default(),
@@ -46,9 +46,9 @@ pub fn vitals(node: &NodeHandle) -> Vitals {
         backup_setup: crate::backup::setup(node),
         format: node.status().entry_format(),
         newest_format: newest_entry_format(),
-        damage: node.damage().status(),
-        repairs: node.damage().repairs().count,
-        repaired_time_ms: node.damage().repairs().time_ms,
+        damage: node.disk().damage().status(),
+        repairs: node.disk().damage().repairs().count,
+        repaired_time_ms: node.disk().damage().repairs().time_ms,
         scrub: *node.counters().scrub.lock(),
         issuers: node.authenticator().issuers().iter().map(|issuer| issuer.status()).collect(),
         snapshots: node.peers().snapshot_progress().into_iter().map(snapshot_transfer).collect(),
@@ -80,26 +80,26 @@ fn refused_snapshot(shortage: SpaceShortage) -> RefusedSnapshot {
 
 /// Returns the space that the disk lacks to hold a snapshot beside the database without being full.
 fn snapshot_shortfall_bytes(node: &NodeHandle) -> u64 {
-    let copies = if node.engine().current().kind().unpacks_snapshots() { 2 } else { 1 };
-    let snapshot_bytes = copies * node.database_bytes();
+    let copies = if node.disk().engine().current().kind().unpacks_snapshots() { 2 } else { 1 };
+    let snapshot_bytes = copies * node.disk().database_bytes();
 
     // A copy in progress is using that very space.
     let is_copying =
         node.counters().engine.defragmenting.get() > 0 || !node.peers().snapshot_progress().is_empty();
-    match DiskSpace::of(node.data_dir().path()) {
+    match DiskSpace::of(node.disk().data_dir().path()) {
         Ok(disk) if !is_copying => (snapshot_bytes + disk.reserved_bytes()).saturating_sub(disk.free_bytes),
         _ => 0,
     }
 }
 
 fn lowered_quota_bytes(node: &NodeHandle) -> Option<u64> {
-    let quota_bytes = node.space()?.quota_bytes();
+    let quota_bytes = node.admission().space()?.quota_bytes();
     (quota_bytes < node.settings().quota_bytes.unwrap_or(u64::MAX)).then_some(quota_bytes)
 }
 
 /// Returns whether live data fills a quota that was lowered to fit the volumes. Large puts then fail without an alarm.
 fn fills_volumes(node: &NodeHandle) -> bool {
-    node.space().is_some_and(|space| space.is_full()) && lowered_quota_bytes(node).is_some()
+    node.admission().space().is_some_and(|space| space.is_full()) && lowered_quota_bytes(node).is_some()
 }
 
 fn tls_status(purpose: &str, state: TlsState) -> TlsStatus {
@@ -122,7 +122,7 @@ fn limits(node: &NodeHandle) -> Vec<LimitUsage> {
     let limits = node.limits();
     let connections = node.counters().runtimes().iter().map(|runtime| runtime.connections.get()).sum();
     let leases = node.status().counts().leases as u64;
-    let watches = node.hub().stats().watcher_count as u64;
+    let watches = node.watches().hub().stats().watcher_count as u64;
     vec![
         usage("connections", "--max-connections", percent(connections, limits.connections as u64)),
         usage("keys", "--max-memory-bytes", state_memory_percent(node)),

@@ -66,7 +66,7 @@ impl StreamingService<pb::WatchRequest> for Watch {
 
             let access = WatchAccess::new(node.clone(), &request);
             Ok(Response::new(Responses {
-                stream: node.watch(),
+                stream: node.watches().open(),
                 access,
                 permits: WatchPermits::new(),
                 bookmarks,

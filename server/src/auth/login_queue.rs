@@ -1,22 +1,21 @@
 //! Runs the expensive step of a login on a few threads, which clients share fairly.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use folkmoot_core::error::Error;
 
-use crate::limits::{FairQueue, Limit, limited};
+use crate::limits::{CallQueue, Limit, limited};
 
 /// Maximum wait for a thread. Short enough that the client still has time to try another member.
 const WAIT_MAX: Duration = Duration::from_secs(3);
 
 /// A bounded queue in front of blocking threads.
-pub struct LoginQueue(pub(super) Arc<FairQueue>);
+pub struct LoginQueue(pub(super) CallQueue);
 
 impl LoginQueue {
     /// Creates a queue for `pending_max` pieces of work, of which `threads` run at once.
     pub fn new(threads: usize, pending_max: usize) -> Self {
-        Self(FairQueue::for_threads(threads, pending_max))
+        Self(CallQueue::for_threads(threads, pending_max))
     }
 
     /// Runs `work` on a blocking thread when its turn comes. Fails with `TooManyRequests` if the queue is full, or the
@@ -25,8 +24,7 @@ impl LoginQueue {
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Error> {
-        // The queue is made for writes. Work for threads enters it without a key or a size.
-        let mut turn = self.0.enter(&[], 0).ok_or_else(|| too_many(Limit::PendingLogins))?;
+        let mut turn = self.0.enter(0).ok_or_else(|| too_many(Limit::PendingLogins))?;
         tokio::time::timeout(WAIT_MAX, turn.started()).await.map_err(|_| too_many(Limit::PendingLogins))?;
 
         let work = tokio::task::spawn_blocking(move || {

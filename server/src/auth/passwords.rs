@@ -386,7 +386,7 @@ mod tests {
     #[tokio::test]
     async fn a_full_queue_refuses_at_once() {
         let passwords = Passwords::new(4, &ClientLimits::default());
-        let _full: Vec<_> = (0..100).map(|_| passwords.queue.0.enter(&[], 0)).collect();
+        let _full: Vec<_> = (0..100).map(|_| passwords.queue.0.enter(0)).collect();
         assert_eq!(passwords.hash(secret("x")).now_or_never(), Some(Err(Error::TooManyRequests)));
     }
 

@@ -17,7 +17,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::{Duration, Instant};
 
-use crate::limits::{FairQueue, IS_RECLAIMING, MemoryMonitor, Usage};
+use crate::limits::{CallQueue, IS_RECLAIMING, MemoryMonitor, Usage};
 
 /// Bytes read per poll of the task: a few hundred small calls, which take some milliseconds.
 const POLL_BYTES_MAX: usize = 16 << 10;
@@ -32,7 +32,7 @@ thread_local! {
     /// Time until which this runtime may serve clients without a check of the memory.
     static CHECKED_UNTIL: Cell<Instant> = Cell::new(Instant::now());
     /// Queue of this runtime's connections that are new, or whose last poll was expensive.
-    static EXPENSIVE: Arc<FairQueue> = FairQueue::for_threads(1, usize::MAX);
+    static EXPENSIVE: CallQueue = CallQueue::for_threads(1, usize::MAX);
     /// Number of expensive polls since the last turn. Each is followed by a turn, which begins in a later round.
     static EXPENSIVE_POLLS: Cell<usize> = const { Cell::new(0) };
 }

@@ -555,7 +555,7 @@ impl Services {
 
     /// Waits until this member has had no leader for a while, then returns a `NoLeader` status.
     fn leader_lost(&self) -> impl Future<Output = Status> + Send + 'static {
-        let mut leaderless = self.node.leaderless();
+        let mut leaderless = self.node.lifecycle().leaderless();
         let election = Duration::from_millis(self.node.settings().config.election_ms);
         async move {
             // There was a leader when the call started, but `leaderless` may still be set from an earlier leader loss.

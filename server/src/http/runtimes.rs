@@ -70,7 +70,7 @@ fn start(number: usize, node: NodeHandle) -> std::io::Result<RuntimeThread> {
     let open_count = Arc::clone(&lane.open_count);
     let handle = runtime.handle().clone();
 
-    let fatal_handler = node.fatal_handler().clone();
+    let fatal_handler = node.lifecycle().fatal_handler().clone();
     let work = move || {
         runtime.block_on(serve(node, receiver, open_count));
         // Do not wait for long reads whose clients are gone.
@@ -88,7 +88,7 @@ async fn serve(
 ) {
     node.spawn_tasks();
     tokio::spawn(Arc::clone(&node.budgets().memory).release_periodically());
-    let mut stopping = node.stopping();
+    let mut stopping = node.lifecycle().stopping();
     let router = Router::new(node.clone());
 
     loop {
@@ -198,7 +198,7 @@ async fn accept_all(
     node: &NodeHandle,
     lanes: &[Lane],
 ) {
-    let mut stopping = node.stopping();
+    let mut stopping = node.lifecycle().stopping();
     let mut window = RateWindow::new();
 
     loop {

@@ -54,7 +54,7 @@ pub fn spawn_connection(
 
 /// Performs the handshake, waits for a turn among the runtime's new and expensive connections, and serves this one.
 async fn handshake_and_serve(socket: Socket, usage: Arc<Usage>, service: Arc<Service>, router: Router) {
-    let mut stopping = router.node().stopping();
+    let mut stopping = router.node().lifecycle().stopping();
     let handshake = tokio::select! {
         handshake = service.acceptor.accept(socket) => handshake,
         _ = stopping.wait_for(|stopping| *stopping) => return,

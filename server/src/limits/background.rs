@@ -10,9 +10,9 @@ use folkmoot_core::limits;
 use folkmoot_core::mvcc::Reader;
 use tokio::task::JoinHandle;
 
+use super::call_queue::CallQueue;
 use super::client;
 use super::context::{RequestContext, StageTimer};
-use super::fair_queue::FairQueue;
 
 /// Maximum number of short pieces of work that one runtime passes to its threads at a time.
 const SHORT_WORK_MAX: usize = 4 * limits::SHORT_WORK_THREADS;
@@ -35,10 +35,10 @@ impl WorkLength {
 
 thread_local! {
     /// Limits how many of this runtime's blocking threads run long work, so that some stay free for short work.
-    static LONG_WORK: Arc<FairQueue> = FairQueue::for_threads(limits::LONG_WORK_THREADS, usize::MAX);
+    static LONG_WORK: CallQueue = CallQueue::for_threads(limits::LONG_WORK_THREADS, usize::MAX);
     /// Keeps the queue of the threads short. It has no shares, and its work would allocate faster than the memory is
     /// checked.
-    static SHORT_WORK: Arc<FairQueue> = FairQueue::for_threads(SHORT_WORK_MAX, usize::MAX);
+    static SHORT_WORK: CallQueue = CallQueue::for_threads(SHORT_WORK_MAX, usize::MAX);
 }
 
 /// Runs work on a blocking thread and waits for the result. Owners take turns. Work that has not started when the
@@ -62,7 +62,7 @@ async fn run_work(length: WorkLength, work: Box<dyn FnOnce() -> AnyResult + Send
 
     let queue = if length == WorkLength::Long { &LONG_WORK } else { &SHORT_WORK };
     // This turn is for a thread. Work enters without a key or a size.
-    let mut turn = queue.with(|queue| queue.enter(&[], 0)).expect("only the call permits bound it");
+    let mut turn = queue.with(|queue| queue.enter(0)).expect("only the call permits bound it");
     let _timer = StageTimer::start(|stages| &mut stages.read);
     let is_queued = turn.is_queued();
 

@@ -14,8 +14,8 @@ use http::{HeaderMap, Response};
 use tonic::Code;
 use tracing::Level;
 
+use super::call_queue::QueuePermit;
 use super::client::{CallPermit, Client};
-use super::fair_queue::Turn;
 use super::report::RequestReport;
 use super::usage::{Charge, Usage};
 use crate::counters::{BusyClock, Metrics, RequestSpan, RuntimeMetrics, Stages, Traces};
@@ -35,7 +35,7 @@ pub struct RequestContext {
     /// Taken when the call first runs background work.
     pub permit: Option<CallPermit>,
     /// Held while a large response is built.
-    pub(super) turn: Option<Arc<Turn>>,
+    pub(super) turn: Option<Arc<QueuePermit>>,
     /// The authenticated user.
     pub user: Option<Arc<str>>,
     /// The encoded request, for log lines; empty unless it belongs to the `KV` service.

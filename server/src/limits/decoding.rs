@@ -9,16 +9,16 @@ use bytes::Bytes;
 use tokio::task::JoinSet;
 use tonic::Status;
 
+use super::call_queue::CallQueue;
 use super::client::{Client, call_of_stream};
 use super::context::current_usage;
-use super::fair_queue::FairQueue;
 use super::usage::Charge;
 
 /// Size from which a message can take a millisecond to parse.
 pub const HEAVY_BYTES: usize = 64 << 10;
 
 thread_local! {
-    static QUEUE: Arc<FairQueue> = FairQueue::for_threads(1, usize::MAX);
+    static QUEUE: CallQueue = CallQueue::for_threads(1, usize::MAX);
 }
 
 /// The message of one request body that waits for its turn, if any. Dropping it leaves the queue.
@@ -37,9 +37,7 @@ impl Decoding {
     pub fn start(&mut self, bytes: usize, convert: impl FnOnce() -> Result<Bytes, Status> + Send + 'static) {
         let client = self.client.clone().or_else(Client::current);
         let convert_in_turn = async move {
-            let no_key: &[u8] = &[];
-            let mut turn =
-                QUEUE.with(|queue| queue.enter(no_key, bytes)).expect("only the open calls bound it");
+            let mut turn = QUEUE.with(|queue| queue.enter(bytes)).expect("only the open calls bound it");
             turn.started().await;
             // The conversion blocks this thread, so let its other tasks run first.
             tokio::task::yield_now().await;

@@ -8,13 +8,13 @@
 //! and closes the heaviest ones when the process exceeds its memory limit.
 
 mod background;
+mod call_queue;
 mod client;
 mod connections;
 mod context;
 mod copies;
 mod copy_writer;
 mod decoding;
-mod fair_queue;
 mod history;
 mod limit;
 mod memory;
@@ -25,11 +25,12 @@ mod usage;
 
 use std::sync::Arc;
 
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, OwnedMutexGuard};
 
 use crate::config::Config;
 
 pub use background::{DropInBackground, WorkLength, in_background, read_in_background};
+pub use call_queue::{CallQueue, QueuePermit, default_prefix};
 pub use client::{
     CallPermit, Client, OngoingCall, acquire_permit, call_of_stream, despite_cancellation, step_of_stream,
 };
@@ -38,7 +39,6 @@ pub use context::{CommitTimer, RequestContext, StageTimer, current_usage};
 pub use copies::{Copies, StoreCopy};
 pub use copy_writer::CopyWriter;
 pub use decoding::{Decoding, HEAVY_BYTES};
-pub use fair_queue::{FairQueue, Turn, WriteCounts};
 pub use history::HistoryAccounts;
 pub use limit::{Limit, exceeded, limited, limited_count, limited_for, too_large};
 pub use memory::MemoryMonitor;
@@ -51,13 +51,7 @@ const RESPONSES_MEMORY_DIVISOR: u64 = 16;
 
 /// The finite resources that the clients of one member share.
 pub struct Budgets {
-    /// Shares of `--max-leases`.
-    pub leases: parking_lot::Mutex<Shares>,
-    /// Fair queue in which client writes wait when too many bytes are already in flight.
-    pub writes: Arc<FairQueue>,
-    /// Fair queue in which large writes wait while the engine is behind.
-    pub large_writes: Arc<FairQueue>,
-    responses: Arc<FairQueue>,
+    responses: CallQueue,
     /// Client connections.
     pub connections: Arc<ConnectionTable>,
     /// Requests by key prefix.
@@ -79,14 +73,7 @@ impl Budgets {
         let window_bytes = connections.limits.memory_bytes / RESPONSES_MEMORY_DIVISOR;
         let window_bytes = usize::try_from(window_bytes).unwrap_or(usize::MAX);
         Self {
-            responses: FairQueue::new(window_bytes, usize::MAX, Vec::new()),
-            leases: parking_lot::Mutex::default(),
-            writes: FairQueue::new(
-                config.limits.write_window_bytes,
-                config.limits.pending_proposals,
-                config.write_prefixes.clone(),
-            ),
-            large_writes: FairQueue::for_threads(1, config.limits.pending_proposals),
+            responses: CallQueue::new(window_bytes, usize::MAX),
             memory: MemoryMonitor::new(Arc::clone(&connections), config.release_memory),
             connections,
             prefixes: prefixes::PrefixCounters::default(),
@@ -94,6 +81,11 @@ impl Budgets {
             whole_store: Arc::default(),
             auth_change: Mutex::default(),
         }
+    }
+
+    /// Acquires the lock that serializes calls that read or rewrite the whole store.
+    pub async fn lock_whole_store(&self) -> OwnedMutexGuard<()> {
+        Arc::clone(&self.whole_store).lock_owned().await
     }
 
     /// Waits until the current call may build a response that takes up to `bytes` of memory. Closing a connection does
@@ -106,7 +98,7 @@ impl Budgets {
         // Take the permit before the turn. Otherwise a call could hold its turn, and so block other connections, while
         // unread responses keep all permits of its own.
         let permit = client::permit(WorkLength::Long).await;
-        let mut turn = self.responses.enter(&[], bytes).expect("only the call permits bound it");
+        let mut turn = self.responses.enter(bytes).expect("only the call permits bound it");
         turn.started().await;
 
         RequestContext::with(|call| {

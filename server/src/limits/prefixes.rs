@@ -9,7 +9,7 @@ use bytes::Bytes;
 use folkmoot_proto::folkmootpb::PrefixActivity;
 use parking_lot::Mutex;
 
-use super::fair_queue::default_prefix;
+use super::call_queue::default_prefix;
 
 const MEASUREMENTS_MAX: usize = 8;
 /// Further prefixes of a measurement count as the empty one.

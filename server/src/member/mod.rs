@@ -3,6 +3,7 @@
 //! One thread owns the core's [`folkmoot_core::node::Node`], a second writes the WAL, and a third writes to the storage
 //! engine. The core makes every decision. The threads only execute its outputs and feed the results back as inputs.
 
+mod admission;
 mod backlog;
 mod certificates;
 mod clock;
@@ -13,14 +14,12 @@ mod gc_pace;
 mod handle;
 mod inbox;
 pub mod peer;
-mod prefix_quotas;
 mod published;
 mod read_batcher;
 mod reply_queue;
 pub mod saved_peers;
 mod set_aside;
 mod snapshot_maker;
-mod space;
 mod start_error;
 mod storage_thread;
 mod tasks;
@@ -30,6 +29,7 @@ mod wal_thread;
 pub mod watch;
 mod work;
 
+pub use admission::Space;
 pub use certificates::{Certificates, acceptor_for};
 pub use clock::wall_ms;
 pub use core_thread::CoreThread;
@@ -38,7 +38,6 @@ pub use handle::{BackupRequest, NodeHandle};
 pub use inbox::Inbox;
 pub use published::Published;
 pub use reply_queue::ReplyQueue;
-pub use space::Space;
 pub use start_error::StartError;
 pub use storage_thread::{StorageContext, StorageHandle, StorageThread, storage_thread};
 pub use tasks::{FatalHandler, spawn_thread};

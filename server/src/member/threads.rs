@@ -16,15 +16,15 @@ use folkmoot_peer::PeerMember;
 use folkmoot_storage::{DataDir, DirIdentity, DiskSpace, EngineSlot, Marker, Wal};
 use tokio::sync::{mpsc, watch};
 
+use super::admission::Admission;
 use super::certificates::Certificates;
 use super::core_thread::CoreThread;
 use super::damage::{Damage, DamageTracker, Unreadable};
-use super::handle::{NodeHandle, Shared};
+use super::handle::{Disk, Lifecycle, NodeHandle, Shared};
 use super::inbox::Inbox;
 use super::published::Published;
 use super::reply_queue::ReplyQueue;
 use super::run_wal;
-use super::space::Space;
 use super::start_error::StartError;
 use super::storage_thread::{StorageContext, StorageHandle, storage_thread};
 use super::tasks::{FatalHandler, spawn_thread};
@@ -85,9 +85,9 @@ pub struct StartedMember {
     pub threads: Threads,
     /// One handle for each runtime, at least one.
     pub nodes: Vec<NodeHandle>,
-    /// Sets [`NodeHandle::stopping`].
+    /// Sets [`Lifecycle::stopping`].
     pub stopping: watch::Sender<bool>,
-    /// Sets [`NodeHandle::leaderless`].
+    /// Sets [`Lifecycle::leaderless`].
     pub leaderless: watch::Sender<bool>,
     /// Messages of the periodic corruption check.
     pub hash_messages: mpsc::Receiver<(MemberId, HashMessage)>,
@@ -287,28 +287,28 @@ pub fn start_member(
 
     let (stopping, stopped) = watch::channel(false);
     let (leaderless_sender, leaderless) = watch::channel(false);
-    let shared = Arc::new(Shared {
+    let disk = Disk {
         damage: Arc::clone(&damage),
+        published: Arc::clone(&published),
+        dir: Arc::clone(&dir),
+        engine: Arc::clone(&engine),
+        storage: storage.clone(),
+        backup_requests: Default::default(),
+    };
+    let shared = Arc::new(Shared {
         identity,
         budgets,
-        backup_requests: Default::default(),
-        space: Space::new(&settings, dir.has_marker(Marker::QuotaAlarm)),
+        admission: Admission::new(&settings, backlog_bytes, dir.has_marker(Marker::QuotaAlarm)),
         settings,
         published: Arc::clone(&published),
         reader,
         authenticator: Arc::clone(&authenticator),
-        dir: Arc::clone(&dir),
-        engine: Arc::clone(&engine),
+        disk,
         metrics: Arc::clone(&metrics),
-        storage: storage.clone(),
         hub: hub.clone(),
-        backlog_bytes_max: backlog_bytes,
         peers: peers.clone(),
         wake_queues: reply_queues.iter().map(|_| Arc::new(WakeQueue::new())).collect(),
-        inbox: Arc::clone(&inbox),
-        fatal_handler: fatal_handler.clone(),
-        leaderless,
-        stopping: stopped,
+        lifecycle: Lifecycle { fatal_handler: fatal_handler.clone(), leaderless, stopping: stopped },
     });
 
     let core = CoreThread {
@@ -386,7 +386,9 @@ pub fn start_member(
     let nodes = reply_queues
         .into_iter()
         .zip(&shared.wake_queues)
-        .map(|(replies, wakes)| NodeHandle::new(Arc::clone(&shared), replies, Arc::clone(wakes)))
+        .map(|(replies, wakes)| {
+            NodeHandle::new(Arc::clone(&shared), Arc::clone(&threads.inbox), replies, Arc::clone(wakes))
+        })
         .collect();
     Ok(StartedMember {
         threads,

@@ -176,11 +176,11 @@ fn failed_probe(node: &NodeHandle, mut lines: String) -> Response<ResponseBody> 
 fn closed_to_clients(node: &NodeHandle) -> Option<String> {
     if node.status().is_removed() {
         Some("member was removed".into())
-    } else if *node.stopping().borrow() || node.fatal_handler().failure().is_some() {
+    } else if *node.lifecycle().stopping().borrow() || node.lifecycle().fatal_handler().failure().is_some() {
         Some("member is stopping".into())
     } else if let Some(outage) = node.status().out_of_service() {
         Some(format!("member is out of service: {outage}"))
-    } else if node.damage().refuses_clients() {
+    } else if node.disk().damage().refuses_clients() {
         Some("member has found damaged data".into())
     } else if !node.status().accepts_clients() {
         Some("member is starting".into())

@@ -76,7 +76,7 @@ metrics! {
     "etcd_debugging_mvcc_keys_total" Gauge [] "Live keys." =>
         |view, out| out.value(view.store.keys);
     "etcd_debugging_mvcc_pending_events_total" Gauge [] "Events that wait for a watch stream to send them." =>
-        |view, out| out.value(view.node.pending_events());
+        |view, out| out.value(view.node.watches().pending_events());
     "etcd_debugging_mvcc_slow_watcher_total" Gauge [] "Watchers that still read older revisions." =>
         |view, out| out.value(view.watches.cursor_count);
     "etcd_debugging_mvcc_total_put_size_in_bytes" Gauge [] "Bytes of keys and values in all puts since the start." =>
@@ -380,24 +380,24 @@ metrics! {
     "folkmoot_state_corrupt" Gauge [] "Whether this member serves no clients because its data is damaged or outvoted." =>
         |view, out| out.value(view.status.corrupt());
     "folkmoot_storage_engine_info" Gauge ["engine"] "Storage engine, as a label." =>
-        |view, out| out.labelled(&[view.node.engine().current().kind().name()], true);
+        |view, out| out.labelled(&[view.node.disk().engine().current().kind().name()], true);
     "folkmoot_upgrade_unfinalized" Gauge [] "Whether this member's release has a format that the cluster does not use yet." =>
         |view, out| out.value(view.vitals.format < view.vitals.newest_format);
     "folkmoot_voters" Gauge [] "Members that count for the quorum, whether they run or not." =>
         |view, out| out.value(view.status.members().iter().filter(|member| !member.learner).count());
     "folkmoot_write_queue_connections" Gauge [] "Connections whose writes wait for their fair share." =>
-        |view, out| out.value(view.node.budgets().writes.queued_connections());
+        |view, out| out.value(view.node.admission().queue().queued_connections());
     "folkmoot_write_queue_length" Gauge ["prefix"] "Writes that wait for their fair share." =>
-        |view, out| for (prefix, counts) in view.node.budgets().writes.counts() {
-            out.labelled(&[prefix], counts.queued);
+        |view, out| for (prefix, counts) in view.node.admission().queue().counts() {
+            out.labelled(&[prefix], counts.queued());
         };
     "folkmoot_write_queue_seconds_total" Counter ["prefix"] "Time that writes have waited for their fair share." =>
-        |view, out| for (prefix, counts) in view.node.budgets().writes.counts() {
-            out.labelled(&[prefix], counts.waited.as_secs_f64());
+        |view, out| for (prefix, counts) in view.node.admission().queue().counts() {
+            out.labelled(&[prefix], counts.waited().as_secs_f64());
         };
     "folkmoot_writes_total" Counter ["prefix"] "Writes of this member's clients by --write-prefixes; the label is empty for all others." =>
-        |view, out| for (prefix, counts) in view.node.budgets().writes.counts() {
-            out.labelled(&[prefix], counts.writes);
+        |view, out| for (prefix, counts) in view.node.admission().queue().counts() {
+            out.labelled(&[prefix], counts.writes());
         };
     "grpc_server_handled_total" Counter ["grpc_code" "grpc_method" "grpc_service" "grpc_type"] "Calls that ended, by status." =>
         |view, out| for (number, method) in Method::ALL.iter().enumerate() {

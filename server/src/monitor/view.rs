@@ -67,7 +67,7 @@ impl<'a> View<'a> {
     /// Reads the current state. Blocks for a few milliseconds at most.
     pub fn of(node: &'a NodeHandle) -> Self {
         let metrics = node.counters();
-        let engine = node.engine().current();
+        let engine = node.disk().engine().current();
         // The survey notices a lost leadership only after its pause.
         let is_leader = node.status().leader() == Some(node.member_id());
         let surveyed = if is_leader { metrics.problems.lock().clone() } else { None };
@@ -83,7 +83,7 @@ impl<'a> View<'a> {
             peers: Vec::new(),
             counts: node.status().counts(),
             store: node.reader().counts(),
-            watches: node.hub().stats(),
+            watches: node.watches().hub().stats(),
             engine: EngineState { memory_bytes: engine.memory_bytes(), views: engine.view_count() },
             disk: crate::upkeep::fullest_disk(node),
             process: ProcessUsage::read(),
@@ -128,7 +128,7 @@ impl<'a> View<'a> {
     /// Returns the memory of each part of the server, in bytes.
     pub fn memory_parts(&self) -> [(&'static str, u64); 7] {
         let watch_bytes =
-            self.watches.ring_bytes + self.watches.outbox_bytes + self.node.hub().backlog_bytes();
+            self.watches.ring_bytes + self.watches.outbox_bytes + self.node.watches().hub().backlog_bytes();
         [
             ("log", self.counts.log_bytes as u64),
             ("index", self.store.index_bytes as u64),

@@ -169,7 +169,7 @@ impl Server {
             match announced.recv_timeout(OUTAGE_POLL) {
                 Ok(Ok(())) => break,
                 Ok(Err(reason)) => {
-                    let unreadable = server.node.fatal_handler().unreadable();
+                    let unreadable = server.node.lifecycle().fatal_handler().unreadable();
                     return Err(unreadable.map_or(StartError::Failed(reason), StartError::Damaged));
                 }
                 Err(RecvTimeoutError::Disconnected) => {
@@ -206,7 +206,7 @@ impl Server {
         } = member;
         let node = nodes[0].clone();
         let monitor = Arc::downgrade(&node.budgets().memory);
-        spawn_thread("memory", node.fatal_handler(), move || MemoryMonitor::run(&monitor), || {})
+        spawn_thread("memory", node.lifecycle().fatal_handler(), move || MemoryMonitor::run(&monitor), || {})
             .map_err(StartError::Thread)?;
 
         let runtimes = Runtimes::start(nodes).map_err(StartError::Thread)?;
@@ -267,7 +267,7 @@ impl Server {
 
     /// Waits until the server fails and returns the reason.
     pub async fn failed(&self) -> String {
-        self.node.fatal_handler().failed().await
+        self.node.lifecycle().fatal_handler().failed().await
     }
 
     /// Ends all calls, writes all data, and stops the server.
@@ -276,7 +276,7 @@ impl Server {
     /// Returns the failure reason if the server had already failed, or fails during shutdown.
     pub fn shutdown(mut self) -> Result<(), String> {
         self.stop();
-        self.node.fatal_handler().failure().map_or(Ok(()), Err)
+        self.node.lifecycle().fatal_handler().failure().map_or(Ok(()), Err)
     }
 
     /// Stops without handing leadership over, so that the others have to detect the loss; for tests.
@@ -296,7 +296,7 @@ impl Server {
             let result = tokio::select! {
                 checked = announce(&node, auth_file) => checked,
                 () = removed(&node) => Ok(()),
-                reason = node.fatal_handler().failed() => Err(reason),
+                reason = node.lifecycle().fatal_handler().failed() => Err(reason),
             };
             // The starting thread waits for the result.
             let _ = sender.send(result);
@@ -328,7 +328,7 @@ impl Server {
     /// timeout. Waits for at most two election timeouts.
     fn hand_over(&self) {
         let Some(runtimes) = &self.runtimes else { return };
-        let has_failed = self.node.fatal_handler().failure().is_some();
+        let has_failed = self.node.lifecycle().fatal_handler().failure().is_some();
         if has_failed || self.node.status().leader() != Some(self.node.member_id()) {
             return;
         }
@@ -336,7 +336,7 @@ impl Server {
         let (sender, receiver) = std::sync::mpsc::channel();
         let node = self.node.clone();
         runtimes.spawn(async move {
-            if let Err(error) = node.step_down().await {
+            if let Err(error) = node.core().step_down().await {
                 tracing::warn!(?error, "cannot transfer leadership before shutdown");
             }
             // Fails if the wait has timed out.
@@ -351,8 +351,8 @@ impl Server {
     /// Transfers leadership, ends the server, and then saves the last changes to the backups, if there are any.
     fn stop(&mut self) {
         let node = self.node.clone();
-        if let Some(unreadable) = node.fatal_handler().unreadable() {
-            node.damage().stopped_by(&unreadable);
+        if let Some(unreadable) = node.lifecycle().fatal_handler().unreadable() {
+            node.disk().damage().stopped_by(&unreadable);
         }
 
         let last_backup = self.last_backup.take();
@@ -377,7 +377,7 @@ impl Server {
         // A defragmentation outlives its runtime, and must not change files after the directory is unlocked. It holds
         // `whole_store`, so cancel it until that lock is free.
         while self.node.budgets().whole_store.try_lock().is_err() {
-            self.node.engine().current().cancel_compaction();
+            self.node.disk().engine().current().cancel_compaction();
             std::thread::sleep(DEFRAGMENTATION_POLL);
         }
 
@@ -417,7 +417,7 @@ pub fn run(config: Config, ready: impl FnOnce(&Server)) -> Result<(), RunError> 
     let ended = loop {
         let ended = runtime.block_on(signals.wait(server.failed(), server.removed()));
         let (signals::Ended::Failed(_), Some(unreadable)) =
-            (&ended, server.node.fatal_handler().unreadable())
+            (&ended, server.node.lifecycle().fatal_handler().unreadable())
         else {
             break ended;
         };
@@ -568,7 +568,7 @@ async fn removed(node: &NodeHandle) {
 /// # Errors
 /// The initial corruption check is enabled and found this member corrupt, or `auth_file` is refused.
 async fn announce(node: &NodeHandle, auth_file: Option<AuthFile>) -> Result<(), String> {
-    if node.damage().placeholder().is_some() {
+    if node.disk().damage().placeholder().is_some() {
         repaired(node).await;
     }
     let settings = node.settings();
@@ -587,7 +587,7 @@ async fn announce(node: &NodeHandle, auth_file: Option<AuthFile>) -> Result<(), 
     propose_until_done(node, codec::cluster::publish(&member), "publish the member").await;
     tracing::info!("local-member-id" = %member.id, "published local member to cluster through raft");
 
-    let disk = codec::cluster::member_disk(node.member_id(), node.data_dir().disk_id());
+    let disk = codec::cluster::member_disk(node.member_id(), node.disk().data_dir().disk_id());
     propose_until_done(node, disk, "publish the member's disk").await;
     if settings.cluster_state == ClusterState::Auto {
         // A member that reports readiness must count for the quorum: the next one may be stopped then.
@@ -617,7 +617,7 @@ async fn check_state(node: &NodeHandle) -> Result<(), String> {
 
     let decided = async {
         while !status.confirmed() && !status.corrupt() {
-            node.notify_core(Input::CompareStates);
+            node.core().notify(Input::CompareStates);
             tokio::time::sleep(PAUSE).await;
         }
     };
@@ -679,7 +679,7 @@ mod tests {
         type Use = fn(&NodeHandle) -> Box<dyn Any + Send>;
         let uses: [Use; 3] = [
             |node| Box::new(node.reader().clone()),
-            |node| Box::new(node.engine().current()),
+            |node| Box::new(node.disk().engine().current()),
             |node| Box::new(node.clone()),
         ];
         let folder = tempfile::tempdir().unwrap();
@@ -687,7 +687,7 @@ mod tests {
 
         for start_use in uses {
             let mut server = Server::start(config.clone()).unwrap();
-            let engine = Arc::downgrade(&server.node.engine().current());
+            let engine = Arc::downgrade(&server.node.disk().engine().current());
             let held = start_use(&server.node);
             server.stop();
             std::thread::spawn(move || {

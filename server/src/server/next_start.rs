@@ -40,7 +40,7 @@ pub(super) fn watch(node: &NodeHandle, backup_key: Option<KeyDigest>) -> io::Res
             check_outputs(&settings, &results);
         }
     };
-    spawn_thread("next-start", node.fatal_handler(), work, || {}).map(drop)
+    spawn_thread("next-start", node.lifecycle().fatal_handler(), work, || {}).map(drop)
 }
 
 /// Loads each file with the function that the start uses.

@@ -82,7 +82,7 @@ async fn respond(
         }
         // A repair has replaced the database that the verdict is about.
         Step::Corrupt if *hashed_epoch != Some(node.reader().epoch()) => {}
-        Step::Corrupt => node.notify_core(Input::StoredKeysDiffer),
+        Step::Corrupt => node.core().notify(Input::StoredKeysDiffer),
         // The check that awaited this reply has ended.
         Step::Reply { .. } => {}
     }
@@ -109,7 +109,7 @@ async fn compare(node: &NodeHandle, messages: &mut Receiver<(MemberId, HashMessa
         // A corrupt member is notified. If none can be identified, the leader raises the alarm itself.
         let alarm = Alarm { member, kind: AlarmKind::Corrupt };
         if member == own_id {
-            node.notify_core(Input::StoredKeysDiffer);
+            node.core().notify(Input::StoredKeysDiffer);
         } else if member != UNKNOWN {
             HashMessage { check, step: Step::Corrupt }.send(node.peers(), member);
         } else if !node.status().alarms().contains(&alarm) {
@@ -178,7 +178,7 @@ fn corrupt(hashes: &BTreeMap<MemberId, u32>, voters: &[MemberId]) -> Vec<MemberI
 /// Returns a checksum of the whole engine, and the revision.
 pub async fn hash_all(node: &NodeHandle) -> Result<(u32, i64), CallError> {
     // Waits until all applied rows are written.
-    node.storage().run(|_| ()).await?;
+    node.disk().storage().run(|_| ()).await?;
 
     let revision = node.reader().revision();
     let start = Instant::now();
@@ -215,7 +215,7 @@ pub(super) async fn read_whole_store<T: Send + 'static>(
     read: impl FnOnce(&Reader) -> T + Send + 'static,
 ) -> T {
     acquire_permit().await;
-    let permit = node.lock_whole_store().await;
+    let permit = node.budgets().lock_whole_store().await;
 
     let read = move |reader: &Reader| {
         let _permit = permit;

@@ -81,7 +81,7 @@ pub async fn watch_the_quota(node: NodeHandle) {
             continue;
         }
 
-        match node.storage().measure().await {
+        match node.disk().storage().measure().await {
             Ok(()) => {}
             // The next check retries.
             Err(Error::DiskFull) => continue,
@@ -91,7 +91,7 @@ pub async fn watch_the_quota(node: NodeHandle) {
 
         let is_full = node.status().engine_total_bytes() >= quota;
         // `space` exists with `--compact-near-quota`, and counts as full only once reclaiming has not been enough.
-        if is_full && node.space().is_some_and(|space| !space.is_full()) {
+        if is_full && node.admission().space().is_some_and(|space| !space.is_full()) {
             // The excess may be history. The next check sees whether reclaiming it has helped.
             continue;
         }

@@ -122,7 +122,7 @@ impl Measurement {
 
 /// Runs until the server stops. Returns at once if `--compact-near-quota` is off.
 pub async fn compact_near_quota(node: NodeHandle) {
-    let Some(space) = node.space() else { return };
+    let Some(space) = node.admission().space() else { return };
     let thresholds = Thresholds { quota_bytes: space.quota_bytes(), live_bytes: 0 };
     let reclaimer = Reclaimer { node: &node, space, thresholds, reclaimed_revision: 0, other_bytes: 0 };
     tokio::join!(
@@ -160,7 +160,7 @@ struct Reclaimer<'a> {
 impl Reclaimer<'_> {
     /// Runs a round whenever the size of the database calls for one; never returns.
     async fn run(mut self) {
-        while self.node.storage().measure().await.is_err() {
+        while self.node.disk().storage().measure().await.is_err() {
             sleep(RETRY_PAUSE).await;
         }
 
@@ -203,7 +203,7 @@ impl Reclaimer<'_> {
 
     /// Follows the size of the database, which an operator can also reduce, and returns whether it calls for a round.
     fn is_due(&mut self) -> bool {
-        let size_bytes = self.node.database_bytes();
+        let size_bytes = self.node.disk().database_bytes();
         self.thresholds.live_bytes = self.thresholds.live_bytes.min(size_bytes);
         self.fit_quota();
         if size_bytes < self.thresholds.full_bytes() {
@@ -216,7 +216,7 @@ impl Reclaimer<'_> {
     fn fit_quota(&mut self) {
         let configured_bytes = self.node.settings().quota_bytes.unwrap_or(u64::MAX);
         let capacity_bytes = self.node.status().space().capacity_bytes;
-        let engine = self.node.engine().current().kind();
+        let engine = self.node.disk().engine().current().kind();
         let volume_bytes = capacity_bytes
             .map_or(u64::MAX, |bytes| volume_quota_bytes(engine, bytes, self.thresholds.live_bytes));
         self.space.set_quota(configured_bytes.min(volume_bytes));
@@ -237,7 +237,8 @@ impl Reclaimer<'_> {
 
         // First reclaim the space of the last compaction, which may be enough. At the quota, writes wait, and there is
         // no time to try that out.
-        let is_urgent = self.node.database_bytes() >= self.space.quota_bytes() && !self.space.is_full();
+        let is_urgent =
+            self.node.disk().database_bytes() >= self.space.quota_bytes() && !self.space.is_full();
         if self.is_unreclaimed() && !is_urgent {
             self.reclaim().await?;
             if !self.is_due() {
@@ -282,12 +283,12 @@ impl Reclaimer<'_> {
     }
 
     fn has_views(&self) -> bool {
-        self.node.engine().current().view_count() > 0
+        self.node.disk().engine().current().view_count() > 0
     }
 
     /// Measures the database, and surveys all its rows.
     async fn measure(&self) -> Result<Measurement, CallError> {
-        self.node.storage().measure().await?;
+        self.node.disk().storage().measure().await?;
         let size_bytes = self.node.status().engine_total_bytes();
         let rows = read_whole_store(self.node, Reader::survey_space).await;
         Ok(Measurement { size_bytes, rows: rows.map_err(|failure| self.node.failed(failure))? })
@@ -326,7 +327,7 @@ impl Reclaimer<'_> {
     /// Waits until the rows of the newest compaction are removed. Returns its revision.
     async fn garbage_collected(&self) -> Result<i64, CallError> {
         let revision = self.node.reader().compact_revision();
-        self.node.storage().garbage_collected(revision).await?;
+        self.node.disk().storage().garbage_collected(revision).await?;
         Ok(revision)
     }
 
@@ -336,10 +337,10 @@ impl Reclaimer<'_> {
         let began = Instant::now();
         let mut revision = self.garbage_collected().await?;
 
-        let kind = node.engine().current().kind();
-        let has_space = node.engine().current().has_space_to_flush().unwrap_or(false);
+        let kind = node.disk().engine().current().kind();
+        let has_space = node.disk().engine().current().has_space_to_flush().unwrap_or(false);
         match kind {
-            EngineKind::Memory => node.storage().measure().await.map_err(status)?,
+            EngineKind::Memory => node.disk().storage().measure().await.map_err(status)?,
             // After a failed flush, RocksDB would reject deletions too.
             EngineKind::RocksDb if !has_space => return Err(status(Error::DiskFull)),
             EngineKind::RocksDb => defragment(node).await?,
@@ -372,8 +373,8 @@ fn describe(owner: Owner) -> String {
 /// Reclaims the space of removed rows. Only one such call runs at a time.
 pub async fn defragment(node: &NodeHandle) -> Result<(), Status> {
     acquire_permit().await;
-    let permit = node.lock_whole_store().await;
-    let engine = node.storage().run(Arc::clone).await.map_err(status)?;
+    let permit = node.budgets().lock_whole_store().await;
+    let engine = node.disk().storage().run(Arc::clone).await.map_err(status)?;
 
     let metrics = &node.counters().engine;
     let start = Instant::now();
@@ -385,7 +386,7 @@ pub async fn defragment(node: &NodeHandle) -> Result<(), Status> {
         result
     });
     if let Err(error) = rewrite.await {
-        node.damage().check(&error);
+        node.disk().damage().check(&error);
         tracing::warn!(%error, "failed to defragment");
         // Clients would retry the code `Internal` until their timeout, and hide the reason.
         return Err(Status::aborted(format!("folkmoot: defragmentation failed: {error}")));
@@ -395,7 +396,7 @@ pub async fn defragment(node: &NodeHandle) -> Result<(), Status> {
 
     settle_disk(node).await;
     // Measure now, so that the next write's quota check uses the new size. A full disk prevents the measurement.
-    match node.storage().measure().await {
+    match node.disk().storage().measure().await {
         Err(Error::DiskFull) => Ok(()),
         measured => measured.map_err(status),
     }

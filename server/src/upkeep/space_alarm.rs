@@ -29,7 +29,7 @@ pub async fn raise_space_alarm(node: &NodeHandle) -> Result<(), CallError> {
         return Ok(());
     }
 
-    if node.space().is_some() {
+    if node.admission().space().is_some() {
         record_quota_alarm(node, true).await;
     }
 
@@ -44,7 +44,7 @@ pub async fn raise_space_alarm(node: &NodeHandle) -> Result<(), CallError> {
 
 /// Clears the alarms that need no operator; never returns.
 pub async fn clear_space_alarms(node: NodeHandle) {
-    node.status().swap_quota_alarm(node.data_dir().has_marker(Marker::QuotaAlarm));
+    node.status().swap_quota_alarm(node.disk().data_dir().has_marker(Marker::QuotaAlarm));
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
         clear_alarms_of_removed_members(&node).await;
@@ -61,7 +61,7 @@ pub async fn clear_space_alarms(node: NodeHandle) {
 /// Returns whether the quota permits writes. With `--compact-near-quota`, history that can be reclaimed does not count.
 fn is_within_quota(node: &NodeHandle) -> bool {
     let size_bytes = node.status().engine_total_bytes();
-    match node.space() {
+    match node.admission().space() {
         Some(space) => !space.is_full(),
         None => node.settings().quota_bytes.is_none_or(|quota| size_bytes < quota),
     }
@@ -91,7 +91,7 @@ async fn record_quota_alarm(node: &NodeHandle, is_raised: bool) {
     }
 
     let node = node.clone();
-    let write = move || node.data_dir().set_marker(Marker::QuotaAlarm, is_raised);
+    let write = move || node.disk().data_dir().set_marker(Marker::QuotaAlarm, is_raised);
     if let Ok(Err(error)) = tokio::task::spawn_blocking(write).await {
         tracing::warn!(%error, "cannot record the cause of the NOSPACE alarm; after a restart, disarm it by hand");
     }

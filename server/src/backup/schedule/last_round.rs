@@ -56,7 +56,7 @@ impl LastRound {
 
         // A member that is corrupt, has failed, has never served or was removed saves nothing.
         let Ok(savable) = Savable::of(node) else { return };
-        let has_failed = node.fatal_handler().failure().is_some();
+        let has_failed = node.lifecycle().fatal_handler().failure().is_some();
         if has_failed || !status.accepts_clients() || status.is_removed() {
             return;
         }
@@ -80,14 +80,14 @@ impl LastRound {
             history,
             members: status.members(),
             member_id: node.member_id(),
-            spool: node.data_dir().temp_path("last-backup"),
+            spool: node.disk().data_dir().temp_path("last-backup"),
             cancel_token: Arc::downgrade(&cancel_on_drop),
             full_after: (role != Role::Follower).then_some(full_after),
             savable,
         };
 
         // A thread that hangs at the destination must not keep the engine open.
-        let engine = Arc::downgrade(&node.engine().current());
+        let engine = Arc::downgrade(&node.disk().engine().current());
         // The first attempt can collide with an upload of the same name, by another member or an interrupted round.
         let save = move || round.save_last(&engine, role).or_else(|_| round.save_last(&engine, role));
         match in_time(TIME_MAX, save) {

@@ -71,7 +71,7 @@ pub(crate) async fn request(node: &NodeHandle) -> std::result::Result<BackUpResp
 
     let (sender, receiver) = oneshot::channel();
     {
-        let mut requests = node.backup_requests().lock();
+        let mut requests = node.disk().backup_requests().lock();
         // Drop the requests whose callers have stopped waiting.
         requests.retain(|request| !request.is_closed());
         requests.push(sender);
@@ -181,9 +181,9 @@ impl Schedule {
             // The member has published its disk id before it accepts clients.
             if !leads(&node) || !node.status().accepts_clients() {
                 // Dropping a request reports to its caller that this member is not the leader.
-                node.backup_requests().lock().clear();
+                node.disk().backup_requests().lock().clear();
                 if saved_revision.take().is_some() {
-                    node.storage().hold_garbage(HOLD_NOTHING);
+                    node.disk().storage().hold_garbage(HOLD_NOTHING);
                 }
                 continue;
             }
@@ -211,7 +211,7 @@ impl Schedule {
 
             // A request needs a backup that begins after it, so it stays queued during an upload.
             let mut requests = match self.upload {
-                None => std::mem::take(&mut *node.backup_requests().lock()),
+                None => std::mem::take(&mut *node.disk().backup_requests().lock()),
                 Some(_) => Vec::new(),
             };
             // Compacted rows are held back until a change file has them, so a compaction starts a round early.
@@ -237,7 +237,7 @@ impl Schedule {
             // Keep the rows above the saved revision from garbage collection. Otherwise a compaction would end the
             // change files until the next full backup is complete.
             saved_revision = self.cursor.as_ref().and_then(|cursor| cursor.last).map(|last| last.revision);
-            node.storage().hold_garbage(saved_revision.unwrap_or(HOLD_NOTHING));
+            node.disk().storage().hold_garbage(saved_revision.unwrap_or(HOLD_NOTHING));
         }
     }
 
@@ -305,7 +305,7 @@ impl Schedule {
         // A member without a quorum would save old data. The view then also includes all that the listing has.
         node.read_index().await.map_err(|error| crate::wire::status(error).message().to_owned())?;
         let savable = Savable::of(node)?;
-        let engine = node.storage().run(Arc::clone).await?;
+        let engine = node.disk().storage().run(Arc::clone).await?;
 
         let full_after = if requests.is_empty() { self.scheduled_full_after() } else { Some(Duration::ZERO) };
         let round = Round {
@@ -314,7 +314,7 @@ impl Schedule {
             history: self.history.lock().clone(),
             members: node.status().members(),
             member_id: node.member_id(),
-            spool: node.data_dir().temp_path("backup"),
+            spool: node.disk().data_dir().temp_path("backup"),
             cancel_token: Arc::downgrade(&self.cancel_on_drop),
             full_after,
             savable,
@@ -438,10 +438,10 @@ impl Savable {
         if node.status().corrupt() {
             return Err("member is corrupt".into());
         }
-        let Some(damage) = node.damage().current() else { return Ok(Self::All) };
+        let Some(damage) = node.disk().damage().current() else { return Ok(Self::All) };
         // Only the scrub reads the rows of users and leases in a running member.
         match damage.scrubbed_part().unwrap_or(Part::Versions) {
-            Part::Versions | Part::History => Ok(Self::ChangesAfter(node.damage().revision_at_start)),
+            Part::Versions | Part::History => Ok(Self::ChangesAfter(node.disk().damage().revision_at_start)),
             // A change file can replace these tables as a whole.
             Part::Access | Part::Leases => {
                 Err("the scrub reports damage in users or leases: run 'folkmoot inspect'".into())
@@ -471,18 +471,18 @@ async fn watched(node: &NodeHandle, round: impl Future<Output = Result<()>>) -> 
         }
 
         // A destination that hangs must not keep compacted rows on the disk.
-        node.storage().hold_garbage(HOLD_NOTHING);
+        node.disk().storage().hold_garbage(HOLD_NOTHING);
         fail(
             node,
             &"destination is slow or does not respond".into(),
-            std::mem::take(&mut *node.backup_requests().lock()),
+            std::mem::take(&mut *node.disk().backup_requests().lock()),
         );
     }
 }
 
 /// Logs and counts a failed backup, and sends the error to `requests`.
 fn fail(node: &NodeHandle, error: &BackupError, requests: Vec<BackupRequest>) {
-    node.damage().copy_failed(error.damaged_part, error);
+    node.disk().damage().copy_failed(error.damaged_part, error);
     tracing::warn!(%error, "backup failed");
     node.counters().backups.failing.set(1);
     node.counters().backups.failures.increment();

@@ -70,10 +70,12 @@ pub async fn repair(node: NodeHandle, mut messages: Messages) {
 fn health(node: &NodeHandle, claim: &AtomicBool) -> PeerHealth {
     let position = node.status().raft_position();
     let members = node.status().members();
-    let has_log = node.damage().placeholder() != Some(DamagedPart::Log);
+    let has_log = node.disk().damage().placeholder() != Some(DamagedPart::Log);
     PeerHealth {
         release: format!("{}/{}", env!("CARGO_PKG_VERSION"), newest_entry_format()),
-        is_intact: !members.is_empty() && !node.status().corrupt() && node.damage().current().is_none(),
+        is_intact: !members.is_empty()
+            && !node.status().corrupt()
+            && node.disk().damage().current().is_none(),
         claims_repair: claim.load(Ordering::Relaxed),
         term: has_log.then_some(position.term.0),
         leader_log_end: position.leader_log_end.map(|index| index.0),
@@ -87,10 +89,10 @@ async fn keep_records_saved(node: &NodeHandle) {
     let mut saved_members = Arc::default();
     loop {
         let members = node.status().members();
-        if !Arc::ptr_eq(&members, &saved_members) || node.damage().needs_saving() {
+        if !Arc::ptr_eq(&members, &saved_members) || node.disk().damage().needs_saving() {
             let save = |node: &NodeHandle| {
-                node.damage().save()?;
-                saved_peers::write(node.data_dir(), &node.status().members())
+                node.disk().damage().save()?;
+                saved_peers::write(node.disk().data_dir(), &node.status().members())
             };
             if on_disk(node, save).await.is_ok() {
                 saved_members = members;
@@ -122,8 +124,8 @@ struct Repairer<'a> {
 
 impl Repairer<'_> {
     async fn run(mut self) {
-        let tracker = self.node.damage();
-        while self.node.fatal_handler().failure().is_none() {
+        let tracker = self.node.disk().damage();
+        while self.node.lifecycle().fatal_handler().failure().is_none() {
             let Some(damage) = tracker.current() else {
                 self.claim.store(false, Ordering::Relaxed);
                 tracker.next_finding().await;
@@ -154,9 +156,9 @@ impl Repairer<'_> {
 
         if !damage.is_quarantined {
             if round.has_intact_majority() {
-                on_disk(self.node, |node| node.damage().quarantine()).await;
+                on_disk(self.node, |node| node.disk().damage().quarantine()).await;
             } else if has_started && !round.lacks_reply {
-                self.node.damage().keep_serving();
+                self.node.disk().damage().keep_serving();
                 self.hand_over(&round).await;
             }
         }
@@ -172,7 +174,7 @@ impl Repairer<'_> {
                 self.permit(None);
                 obstacle
             }
-            None if self.node.damage().placeholder() == Some(DamagedPart::Log) => {
+            None if self.node.disk().damage().placeholder() == Some(DamagedPart::Log) => {
                 self.repair_log(damage.since_ms, &round).await
             }
             None => {
@@ -191,7 +193,7 @@ impl Repairer<'_> {
         let Some(successor) = round.intact_voters().next().filter(|_| leads && is_due) else { return };
 
         self.handed_over_at = Some(Instant::now());
-        if let Err(error) = self.node.transfer_leader(successor).await {
+        if let Err(error) = self.node.core().transfer_leader(successor).await {
             tracing::warn!(?error, "cannot transfer leadership to an intact member");
         }
     }
@@ -202,11 +204,11 @@ impl Repairer<'_> {
             return Some(Repair::Disabled);
         }
         let leader = self.node.status().leader();
-        if leader.is_some_and(|leader| self.node.damage().other_outvoted.lock().contains(&leader)) {
+        if leader.is_some_and(|leader| self.node.disk().damage().other_outvoted.lock().contains(&leader)) {
             return Some(Repair::Queued);
         }
 
-        let repairs = on_disk(self.node, |node| Repairs::read(node.data_dir())).await;
+        let repairs = on_disk(self.node, |node| Repairs::read(node.disk().data_dir())).await;
         let is_repeated =
             repairs.count > 0 && damage.since_ms.saturating_sub(repairs.time_ms) < REPEAT_WINDOW_MS;
         is_repeated.then_some(Repair::Repeated)
@@ -215,7 +217,7 @@ impl Repairer<'_> {
     fn permit(&mut self, damage_since_ms: Option<i64>) {
         if self.permitted_for != damage_since_ms {
             self.permitted_for = damage_since_ms;
-            self.node.notify_core(Input::PermitRepair { is_permitted: damage_since_ms.is_some() });
+            self.node.core().notify(Input::PermitRepair { is_permitted: damage_since_ms.is_some() });
         }
     }
 
@@ -227,7 +229,10 @@ impl Repairer<'_> {
         match on_disk(self.node, move |node| replace_log(node, start, leader, found_ms)).await {
             Ok(()) => {
                 let cause = "the member must restart to use its new write-ahead log".into();
-                self.node.fatal_handler().stop_for_repair(Unreadable { part: DamagedPart::Database, cause });
+                self.node
+                    .lifecycle()
+                    .fatal_handler()
+                    .stop_for_repair(Unreadable { part: DamagedPart::Database, cause });
             }
             Err(error) => {
                 tracing::warn!(%error, "cannot replace the damaged write-ahead log, retrying");
@@ -282,9 +287,9 @@ fn replace_log(
     found_ms: i64,
 ) -> Result<(), StorageError> {
     // After a crash in between, half a log could pass for a whole one.
-    node.damage().set_log_lost(true)?;
-    let old_files = store::replace_log(node.data_dir(), start, leader, found_ms)?;
-    node.damage().set_log_lost(false)?;
+    node.disk().damage().set_log_lost(true)?;
+    let old_files = store::replace_log(node.disk().data_dir(), start, leader, found_ms)?;
+    node.disk().damage().set_log_lost(false)?;
 
     tracing::warn!(
         path = %old_files.display(),

@@ -102,13 +102,13 @@ fn vote(part: Part, digest: &Digest) -> u64 {
 /// Reads a slice, and returns the result with the time of the read. `None` if this member cannot read it now.
 async fn read(node: &NodeHandle, slice: Slice) -> Option<(Result<Digest, Damage>, Duration)> {
     // A corrupt member must not vouch for another one. On a full disk, an engine can fail without being damaged.
-    if node.status().corrupt() || node.storage().waits_for_space() {
+    if node.status().corrupt() || node.disk().storage().waits_for_space() {
         return None;
     }
     if slice.part.changes_in_place() {
         // These rows have no revisions, so a member that lags would differ. It first applies and writes all entries.
         node.read_index().await.ok()?;
-        node.storage().run(|_| ()).await.ok()?;
+        node.disk().storage().run(|_| ()).await.ok()?;
     }
 
     read_in_background(WorkLength::Short, node.reader(), move |reader| {

@@ -124,7 +124,7 @@ struct Scrubber {
 
 impl Scrubber {
     fn new(node: NodeHandle, replies: Receiver<Reply>) -> Self {
-        let record = Record::read(node.data_dir());
+        let record = Record::read(node.disk().data_dir());
         let epoch = node.reader().epoch();
         Self { node, replies, record, epoch }
     }
@@ -134,7 +134,7 @@ impl Scrubber {
         self.rest_if_disabled().await;
         self.publish();
         // Known damage is checked at once: the operator may have put the files back.
-        if self.node.damage().current().is_none() {
+        if self.node.disk().damage().current().is_none() {
             self.pause(START_DELAY).await;
         }
 
@@ -157,7 +157,9 @@ impl Scrubber {
     /// Never returns if the scrub is disabled and reports no damage. A report outlasts the setting, because it keeps
     /// the damage out of the backups.
     async fn rest_if_disabled(&self) {
-        if self.node.settings().config.scrub_interval.is_zero() && self.node.damage().current().is_none() {
+        if self.node.settings().config.scrub_interval.is_zero()
+            && self.node.disk().damage().current().is_none()
+        {
             *self.node.counters().scrub.lock() = None;
             std::future::pending().await
         }
@@ -173,7 +175,7 @@ impl Scrubber {
         while let Some(part) = Part::from_number(self.record.part) {
             let next = self.check_slice(part, &mut pass).await?;
             // A third member has decided, or the rows were compacted.
-            self.node.damage().clear_if(|damage| damage.scrubbed_part() == Some(part));
+            self.node.disk().damage().clear_if(|damage| damage.scrubbed_part() == Some(part));
             if saved_at.elapsed() >= SAVE_INTERVAL {
                 self.save().await;
                 saved_at = Instant::now();
@@ -188,7 +190,7 @@ impl Scrubber {
             self.record.start = next.unwrap_or_default();
         }
 
-        self.node.damage().clear_if(|damage| damage.since_ms < started_ms);
+        self.node.disk().damage().clear_if(|damage| damage.since_ms < started_ms);
         self.record = Record::default();
         self.record.status.passed_time_ms = now_ms();
         self.record.status.skipped_slices = pass.skipped_slices;
@@ -225,7 +227,7 @@ impl Scrubber {
             sleep((read_time * PAUSE_PER_READ).clamp(PAUSE_MIN, PAUSE_MAX)).await;
 
             // Damage that was reported must not end because its neighbours change.
-            let may_skip = suspicion.changes >= CHANGES_MAX && self.node.damage().current().is_none();
+            let may_skip = suspicion.changes >= CHANGES_MAX && self.node.disk().damage().current().is_none();
             match (comparison.verdict(), &comparison.own) {
                 (Verdict::Intact, Ok(digest)) => return Ok(digest.next.clone()),
                 (Verdict::Unconfirmed, _) => {}
@@ -250,7 +252,7 @@ impl Scrubber {
 
     /// Records damage in the current slice.
     async fn report(&self, part: Part, comparison: &Comparison) {
-        if self.node.damage().current().is_none_or(|damage| damage.scrubbed_part().is_none()) {
+        if self.node.disk().damage().current().is_none_or(|damage| damage.scrubbed_part().is_none()) {
             // A restart at an earlier slice would take the damage for disproved.
             self.save().await;
         }
@@ -264,9 +266,9 @@ impl Scrubber {
         };
         let is_disputed = comparison.verdict() != Verdict::Outvoted;
         if !is_disputed {
-            *self.node.damage().other_outvoted.lock() = comparison.dissenters();
+            *self.node.disk().damage().other_outvoted.lock() = comparison.dissenters();
         }
-        self.node.damage().found_by_scrub(part, describe(part, comparison), is_disputed, cause);
+        self.node.disk().damage().found_by_scrub(part, describe(part, comparison), is_disputed, cause);
     }
 
     /// Waits for `duration`. A shorter interval of passes shortens the wait too.
@@ -283,7 +285,7 @@ impl Scrubber {
     async fn save(&self) {
         let node = self.node.clone();
         let bytes = self.record.encode_to_vec();
-        let write = move || node.data_dir().write_record(RecordFile::Scrub, &bytes);
+        let write = move || node.disk().data_dir().write_record(RecordFile::Scrub, &bytes);
         if let Err(error) = in_background(WorkLength::Short, write).await {
             tracing::warn!(%error, "cannot save the position of the scrub, a restart repeats more of it");
         }

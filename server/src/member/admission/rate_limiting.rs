@@ -1,4 +1,4 @@
-//! Delays writes near the quota, so that history fills the store no faster than the member reclaims its space.
+//! Rate limiting: delays writes near the quota, so that history fills the store no faster than it's reclaimed.
 //!
 //! Two rules apply, and only to commands that put keys:
 //!
@@ -18,14 +18,13 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout_at};
 
-use super::NodeHandle;
+use super::SMALL_WRITE_BYTES;
 use crate::config::Settings;
 use crate::limits::{HistoryAccounts, Limit, Owner, limited, network_of};
+use crate::member::NodeHandle;
 
 /// A smaller quota leaves no room for history beside one large value, and is enforced as in etcd.
 const QUOTA_BYTES_MIN: u64 = 1 << 20;
-/// Largest cost of a small write, such as that of a lock or a registration.
-pub(super) const SMALL_WRITE_BYTES: usize = 16 << 10;
 /// Space that a write takes in addition to its size.
 const WRITE_OVERHEAD_BYTES: usize = 128;
 /// Delay of a rejection. It slows down a client that retries at once.
@@ -205,13 +204,13 @@ impl Space {
     /// Returns whether the database has reached 5/8 of its quota, the size from which writes may be paced.
     fn is_near_quota(&self, node: &NodeHandle) -> bool {
         let pacing_from_bytes = self.quota_bytes() / 8 * 5;
-        node.database_bytes() >= pacing_from_bytes
+        node.disk().database_bytes() >= pacing_from_bytes
     }
 
     /// Returns whether the database is below its quota, or one write must pass so that more can be reclaimed: the
     /// tombstones of the newest revision can be compacted only after the next write.
     fn has_room(&self, node: &NodeHandle) -> bool {
-        if node.database_bytes() < self.quota_bytes() {
+        if node.disk().database_bytes() < self.quota_bytes() {
             return true;
         }
         !self.is_full() && node.reader().revision() == self.settled_revision.load(Relaxed)

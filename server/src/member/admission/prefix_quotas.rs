@@ -9,12 +9,18 @@ use folkmoot_core::error::Error;
 use folkmoot_core::mvcc::quota::Reservation;
 use folkmoot_core::mvcc::{RequestOp, TxnRequest};
 
-use super::NodeHandle;
+use super::latest_start;
 use crate::limits::{Limit, limited};
+use crate::member::NodeHandle;
 use crate::wire::CallError;
 
+/// Returns whether any quota is set. If not, [`reserve`] can be skipped.
+pub fn has_quotas(node: &NodeHandle) -> bool {
+    !node.settings().config.prefix_quotas.is_empty()
+}
+
 /// Reserves room for the puts of a command, or rejects it. Returns `None` unless it is a put or a transaction.
-pub(super) async fn reserve(
+pub async fn reserve(
     node: &NodeHandle,
     caller: &Caller,
     command: &Command,
@@ -25,7 +31,7 @@ pub(super) async fn reserve(
     }
 
     // This member may not have applied a deletion or a permission that another member has acknowledged.
-    let latest = node.latest_start(arrived);
+    let latest = latest_start(node, arrived);
     match tokio::time::timeout_at(latest.into(), node.read_index()).await {
         Ok(caught_up) => caught_up?,
         Err(_) => return Err(Error::TooManyRequests.into()),
