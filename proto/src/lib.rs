@@ -1,13 +1,16 @@
 //! Messages and gRPC stubs of the etcd v3 API, generated from the files in `proto/`.
 //!
-//! This crate has no helpers, checks or conversions. The modules have the names of the protobuf packages, which are
-//! part of the path of every request. Field numbers and names are those of etcd and never change.
+//! Apart from [`framing`], this crate has no helpers, checks or conversions. The other modules have the names of the
+//! protobuf packages, which are part of the path of every request.
+//! Field numbers and names are those of etcd and never change.
 //!
 //! All `bytes` fields are [`bytes::Bytes`]: decoding from a `Bytes` shares its memory instead of copying it. Clients
 //! and servers are built only with the feature `grpc`.
 //!
 //! `src/gen/` is committed. After you change a `.proto` file, `cargo run -p folkmoot-proto-gen` regenerates it;
 //! with `-- --check` it reports files that are out of date.
+
+pub mod framing;
 
 /// Keys, values and events.
 #[allow(missing_docs, clippy::all)]

@@ -7,6 +7,7 @@ use std::borrow::Cow;
 use std::ops::Range;
 
 use bytes::Bytes;
+use folkmoot_proto::framing::{self, PREFIX_BYTES};
 use memchr::memchr2;
 use prost::encoding::{WireType, encode_key, encode_varint};
 use tonic::Status;
@@ -15,8 +16,6 @@ use super::base64;
 use super::scan::Scanner;
 use super::schema::{Field, Kind, MessageId};
 
-/// Bytes of the prefix of a gRPC message: compressed flag and length.
-pub(crate) const PREFIX_BYTES: usize = 5;
 /// Deepest nesting of messages, as in prost. Only transactions can be nested.
 const DEPTH_MAX: usize = 100;
 
@@ -33,8 +32,8 @@ pub fn decode(message: MessageId, text: &[u8]) -> Result<Bytes, Status> {
     decoder.message(message, 0)?;
 
     let mut out = decoder.out;
-    let length = u32::try_from(out.len() - PREFIX_BYTES).unwrap_or(u32::MAX);
-    out[1..PREFIX_BYTES].copy_from_slice(&length.to_be_bytes());
+    let prefix = framing::prefix(out.len() - PREFIX_BYTES);
+    out[..PREFIX_BYTES].copy_from_slice(&prefix);
     Ok(out.into())
 }
 

@@ -4,13 +4,13 @@
 
 use bytes::Bytes;
 use folkmoot_proto::etcdserverpb as pb;
+use folkmoot_proto::framing::PREFIX_BYTES;
 use proptest::prelude::*;
 use prost::Message as _;
 use prost_reflect::{
     DescriptorPool, DynamicMessage, Kind, MessageDescriptor, ReflectMessage as _, SerializeOptions, Value,
 };
 
-use crate::decode::PREFIX_BYTES;
 use crate::{Encoder, MessageId, Scanner, Signature, Step, decode};
 
 fn to_json(message: MessageId, wire: &[u8]) -> String {

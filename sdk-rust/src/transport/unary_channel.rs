@@ -13,7 +13,8 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
+use folkmoot_proto::framing::{self, PREFIX_BYTES, Prefix, UNCOMPRESSED};
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, Shared};
 use h2::client::{Connection, ResponseFuture, SendRequest};
@@ -45,8 +46,6 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin + 'static> Socket for S {}
 /// Function that opens a connection.
 type Dial = Box<dyn Fn() -> BoxFuture<'static, Result<Box<dyn Socket>, BoxError>> + Send + Sync>;
 
-/// Length of the gRPC prefix of a message: the compressed flag and the message length.
-const PREFIX_BYTES: usize = 5;
 /// Limit of concurrent calls until the member has announced its own. Other clients use the same value.
 const CALLS_AT_FIRST: usize = 100;
 /// Concurrency limit to use if the member announces none.
@@ -79,14 +78,7 @@ impl Method {
 
 /// Encodes a message with its gRPC prefix.
 pub(crate) fn framed(message: &impl Message) -> Bytes {
-    let length = message.encoded_len();
-    let mut buffer = BytesMut::with_capacity(PREFIX_BYTES + length);
-    // The message is not compressed.
-    buffer.put_u8(0);
-    // Saturate the length at 4 GiB, so that the member rejects the message as too large rather than misreading it.
-    buffer.put_u32(u32::try_from(length).unwrap_or(u32::MAX));
-    message.encode(&mut buffer).expect("a buffer that grows has room");
-    buffer.freeze()
+    framing::frame(message).into()
 }
 
 /// An HTTP/2 connection, which may already have ended. Each open call holds a reference to it.
@@ -469,8 +461,8 @@ async fn next_piece(body: &mut RecvStream) -> Result<Option<Bytes>, Status> {
 async fn whole_body(body: &mut RecvStream) -> Result<Bytes, Status> {
     let Some(first) = next_piece(body).await? else { return Ok(Bytes::new()) };
     // The first piece announces the length, so a response beyond the task's limit fails before it is received.
-    if let Some([_, length @ ..]) = first.first_chunk::<PREFIX_BYTES>() {
-        super::read_limit::count_read(u32::from_be_bytes(*length) as usize)?;
+    if let Some(prefix) = Prefix::parse(&first) {
+        super::read_limit::count_read(prefix.length)?;
     }
     let Some(second) = next_piece(body).await? else { return Ok(first) };
 
@@ -489,17 +481,14 @@ async fn whole_body(body: &mut RecvStream) -> Result<Bytes, Status> {
 async fn message(body: &mut RecvStream) -> Result<Option<Bytes>, Status> {
     let whole = whole_body(body).await?;
 
-    let Some((prefix, content)) = whole.split_first_chunk::<PREFIX_BYTES>() else {
+    let Some(Prefix { flag, length }) = Prefix::parse(&whole) else {
         return if whole.is_empty() { Ok(None) } else { Err(malformed("response is truncated".to_owned())) };
     };
 
-    let [compressed, length @ ..] = *prefix;
-    let announced = u32::from_be_bytes(length) as usize;
-    if compressed != 0 || announced != content.len() {
-        let bytes = content.len();
-        let text = format!(
-            "response is not a single message compressed={compressed} announced={announced} bytes={bytes}"
-        );
+    let bytes = whole.len() - PREFIX_BYTES;
+    if flag != UNCOMPRESSED || length != bytes {
+        let text =
+            format!("response is not a single message compressed={flag} announced={length} bytes={bytes}");
         return Err(malformed(text));
     }
     Ok(Some(whole.slice(PREFIX_BYTES..)))

@@ -7,6 +7,7 @@ use std::task::{Context, Poll, ready};
 
 use bytes::{Buf as _, Bytes};
 use folkmoot_json::{Encoder, Step};
+use folkmoot_proto::framing::Prefix;
 use http::{HeaderName, HeaderValue, Response, StatusCode, header};
 use hyper::body::{Body, Frame};
 use tokio::time::{Instant, Sleep};
@@ -220,9 +221,7 @@ impl JsonResponse {
         let mut out = Vec::new();
         while out.len() < limit {
             let Some(message) = &mut self.message else {
-                // A message begins with its gRPC prefix: a flag and four bytes of length. Wait until that is complete.
-                let [_flag, a, b, c, d, ..] = self.wire[..] else { break };
-                let length = u32::from_be_bytes([a, b, c, d]) as usize;
+                let Some(Prefix { length, .. }) = Prefix::parse(&self.wire) else { break };
                 self.wire.advance(PREFIX_BYTES);
 
                 out.reserve(limit.min(estimated_json_bytes(length)));

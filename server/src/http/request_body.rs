@@ -7,8 +7,9 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
+use bytes::{Buf as _, Bytes, BytesMut};
 use flate2::read::GzDecoder;
+use folkmoot_proto::framing::{self, COMPRESSED, Prefix, UNCOMPRESSED};
 use http::{HeaderName, Request};
 use hyper::body::{Body, Frame, Incoming};
 use prost::Message;
@@ -28,10 +29,6 @@ const GRPC_ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
 
 /// A message that grows by more than this factor is decompressed in its turn, however small it is.
 const INFLATION_MAX: usize = 8;
-
-/// Values of the first byte of a message's prefix.
-const UNCOMPRESSED: u8 = 0;
-const COMPRESSED: u8 = 1;
 
 /// The part of a body that has been read.
 struct Progress {
@@ -293,8 +290,7 @@ impl<B> Unpacked<B> {
     /// Returns the next message, decompressed. Returns `None` if it is incomplete, or so expensive that it was queued
     /// in `decoding`.
     fn next_message(&mut self) -> Result<Option<Bytes>, Status> {
-        let [flag, a, b, c, d, ..] = self.buffer[..] else { return Ok(None) };
-        let length = u32::from_be_bytes([a, b, c, d]) as usize;
+        let Some(Prefix { flag, length }) = Prefix::parse(&self.buffer) else { return Ok(None) };
         if length > self.limit {
             return Err(too_large(length, self.limit));
         }
@@ -373,7 +369,7 @@ fn unpack(compressed: &[u8], declared: usize, limit: usize) -> Result<Bytes, Sta
         return Err(Status::internal("grpc: failed to decompress the received message: wrong size"));
     }
 
-    (&mut message[1..PREFIX_BYTES]).put_u32(u32::try_from(length).unwrap_or(u32::MAX));
+    message[..PREFIX_BYTES].copy_from_slice(&framing::prefix(length));
     Ok(message.into())
 }
 
@@ -405,9 +401,8 @@ pub async fn receive_bytes(body: &mut RequestBody, limit: usize) -> Result<Bytes
         first = gathered.freeze();
     }
 
-    // The prefix consists of the compression flag (1 byte) and the length of the message (4 bytes).
-    let length = u32::from_be_bytes([first[1], first[2], first[3], first[4]]) as usize;
-    match first[0] {
+    let Prefix { flag, length } = Prefix::parse(&first).ok_or_else(cut_short)?;
+    match flag {
         UNCOMPRESSED => {}
         COMPRESSED => {
             return Err(Status::unimplemented(
@@ -490,7 +485,7 @@ mod tests {
 
     fn framed(flag: u8, message: &[u8]) -> Vec<u8> {
         let mut framed = vec![flag];
-        framed.put_u32(u32::try_from(message.len()).unwrap());
+        framed.extend(u32::try_from(message.len()).unwrap().to_be_bytes());
         framed.extend_from_slice(message);
         framed
     }

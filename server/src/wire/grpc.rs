@@ -6,7 +6,8 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use bytes::{BufMut as _, Bytes, BytesMut};
+use bytes::Bytes;
+use folkmoot_proto::framing::{self, PREFIX_BYTES, Prefix};
 use futures_util::Stream;
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header};
 use hyper::body::{Body, Frame, SizeHint};
@@ -16,10 +17,6 @@ use tonic::{Code, Status};
 /// Trailer that ends every gRPC call.
 const GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
 
-/// Bytes of the prefix of a gRPC message: compressed flag and length (gRPC over HTTP/2, "Length-Prefixed-Message").
-pub const PREFIX_BYTES: usize = 5;
-/// The first byte of that prefix, for a message that is not compressed.
-const UNCOMPRESSED: u8 = 0;
 /// Most digits in the header `grpc-timeout`.
 const TIMEOUT_DIGITS_MAX: usize = 8;
 
@@ -162,13 +159,7 @@ impl<M: Message> Received<M> {
 
 /// Encodes a message with its gRPC prefix.
 pub fn frame_message(message: &impl Message) -> Bytes {
-    let length = message.encoded_len();
-    let mut buf = BytesMut::with_capacity(PREFIX_BYTES + length);
-    buf.put_u8(UNCOMPRESSED);
-    buf.put_u32(u32::try_from(length).unwrap_or(u32::MAX));
-    // A `BytesMut` grows as needed.
-    message.encode(&mut buf).expect("the buffer has room");
-    buf.freeze()
+    framing::frame(message).into()
 }
 
 /// Returns the response of a call with this body.
@@ -253,9 +244,8 @@ impl Messages {
             self.prefix_bytes += prefix_part_bytes;
             data = &data[prefix_part_bytes..];
 
-            if self.prefix_bytes == PREFIX_BYTES {
-                let [_, length @ ..] = self.prefix;
-                self.length = u32::from_be_bytes(length) as usize;
+            if let Some(prefix) = Prefix::parse(&self.prefix[..self.prefix_bytes]) {
+                self.length = prefix.length;
                 self.missing = self.length;
                 self.prefix_bytes = 0;
                 count += 1;

@@ -6,9 +6,10 @@ mod method;
 mod status;
 mod txn_size;
 
+pub use folkmoot_proto::framing::PREFIX_BYTES;
 pub use grpc::{
-    GRPC_TIMEOUT, Messages, NOSNIFF, PREFIX_BYTES, Pieces, Received, ResponseBody, ResponseStream, failed,
-    final_code, frame_message, grpc_response, initial_code, plain_text, split_timeout, time_left,
+    GRPC_TIMEOUT, Messages, NOSNIFF, Pieces, Received, ResponseBody, ResponseStream, failed, final_code,
+    frame_message, grpc_response, initial_code, plain_text, split_timeout, time_left,
 };
 pub use method::{Method, ServiceName, split_path};
 pub use status::{CODES, CallError, UNDECODABLE, cancel_reason, status, undecodable, without_code};

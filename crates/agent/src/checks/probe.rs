@@ -7,6 +7,7 @@ use std::sync::OnceLock;
 
 use bytes::Bytes;
 use folkmoot_client::recipes::registry::Health;
+use folkmoot_proto::framing;
 use folkmoot_proto::health::health_check_response::ServingStatus;
 use folkmoot_proto::health::{HealthCheckRequest, HealthCheckResponse};
 use folkmoot_tls::{Connector, Stream};
@@ -27,8 +28,6 @@ const HEAD_BYTES_MAX: usize = 48 << 10;
 const HEADERS_MAX: usize = 256;
 const BODY_BYTES_MAX: usize = 4096;
 const BODY_TIME_MAX: std::time::Duration = std::time::Duration::from_millis(100);
-/// A gRPC message follows a flag for compression and four bytes of length.
-const GRPC_HEAD_BYTES: usize = 5;
 
 pub(super) type Attempt<T> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
@@ -253,9 +252,7 @@ impl HttpProbe {
 
 /// Calls gRPC's health service for the service in the path of the target. Only `SERVING` is up.
 async fn grpc(target: &Target, tls: Option<&TlsProbe>, socket: TcpStream) -> Attempt<Outcome> {
-    let message = HealthCheckRequest { service: target.uri.path()[1..].into() }.encode_to_vec();
-    // The flag for no compression, the length, and the message.
-    let frame = [&[0][..], &(message.len() as u32).to_be_bytes(), &message].concat();
+    let frame = framing::frame(&HealthCheckRequest { service: target.uri.path()[1..].into() });
     let uri = http::uri::Builder::from(target.uri.clone())
         .path_and_query("/grpc.health.v1.Health/Check")
         .build()?;
@@ -270,7 +267,7 @@ async fn grpc(target: &Target, tls: Option<&TlsProbe>, socket: TcpStream) -> Att
     };
     let frame = with_connection(connection, exchange).await?.to_bytes();
 
-    let Some(message) = frame.get(GRPC_HEAD_BYTES..) else {
+    let Some(message) = frame.get(framing::PREFIX_BYTES..) else {
         return Ok(Outcome::Done(Health::Down, "the health service returned an error".into()));
     };
     let status = HealthCheckResponse::decode(message)?.status();

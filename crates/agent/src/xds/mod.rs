@@ -1,7 +1,7 @@
 //! The aggregated discovery service of xDS, in the variant "state of the world".
 
-mod framing;
 mod messages;
+mod requests;
 mod resources;
 mod subscriptions;
 
@@ -11,6 +11,7 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use folkmoot_proto::framing;
 use folkmoot_tls::Acceptor;
 use futures_util::future::select_all;
 use futures_util::stream;
@@ -24,7 +25,7 @@ use tokio::sync::mpsc;
 use tonic::Status;
 use tonic::body::Body;
 
-use self::framing::Requests;
+use self::requests::Requests;
 use self::subscriptions::Subscriptions;
 use crate::catalog::Catalog;
 use crate::limits::{Account, Processor, Turns, Width};
@@ -147,7 +148,7 @@ impl Server {
         };
 
         let response = subscriptions.next_response()?;
-        Some(account.charged(framing::encode(&response)))
+        Some(account.charged(framing::frame(&response)))
     }
 }
 

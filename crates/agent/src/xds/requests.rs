@@ -1,16 +1,15 @@
-//! The framing of gRPC messages. tonic's buffers keep the size of their largest message, and cannot be charged.
+//! Reads the requests of a stream. tonic's buffers keep the size of their largest message, and cannot be charged.
 
 use bytes::Bytes;
+use folkmoot_proto::framing::{PREFIX_BYTES, Prefix, UNCOMPRESSED};
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use prost::Message as _;
 use tonic::Status;
 
-use super::messages::{DiscoveryRequest, DiscoveryResponse};
+use super::messages::DiscoveryRequest;
 use crate::limits::Charge;
 
-/// A flag for compression, and the length of the message.
-const PREFIX_BYTES: usize = 5;
 const REQUEST_BYTES_MAX: usize = 1 << 20;
 
 /// The requests of a stream.
@@ -55,14 +54,13 @@ impl Requests {
     /// Returns the number of bytes still to read: up to the end of the gRPC prefix or, once that is complete, up to the
     /// end of the message.
     fn missing_bytes(&self) -> Result<usize, Status> {
-        let Some(&[compression, length @ ..]) = self.message.first_chunk::<PREFIX_BYTES>() else {
+        let Some(Prefix { flag, length }) = Prefix::parse(&self.message) else {
             return Ok(PREFIX_BYTES - self.message.len());
         };
-        if compression != 0 {
+        if flag != UNCOMPRESSED {
             return Err(Status::unimplemented("compressed requests are not supported"));
         }
 
-        let length = u32::from_be_bytes(length) as usize;
         if length > REQUEST_BYTES_MAX {
             return Err(Status::resource_exhausted(format!(
                 "request too large limit_bytes={REQUEST_BYTES_MAX}"
@@ -70,15 +68,4 @@ impl Requests {
         }
         Ok(PREFIX_BYTES + length - self.message.len())
     }
-}
-
-/// Returns a response with its prefix.
-pub fn encode(response: &DiscoveryResponse) -> Vec<u8> {
-    let length = response.encoded_len();
-    let mut message = Vec::with_capacity(PREFIX_BYTES + length);
-    // The message is not compressed.
-    message.push(0);
-    message.extend((length as u32).to_be_bytes());
-    response.encode(&mut message).expect("a vector has room");
-    message
 }
