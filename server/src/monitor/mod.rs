@@ -7,9 +7,9 @@
 #[cfg(test)]
 mod contract;
 mod health;
+mod histograms;
 mod profiles;
 mod table;
-mod text;
 mod view;
 
 pub use table::{METRICS, Metric};

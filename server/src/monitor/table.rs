@@ -7,9 +7,10 @@
 use std::collections::BTreeMap;
 
 use folkmoot_core::command::Kind;
+use folkmoot_prometheus::{Samples, Type};
 use tonic::Code;
 
-use super::text::{Samples, Type};
+use super::histograms::WriteHistograms as _;
 use super::view::View;
 use crate::config::QUOTA_BYTES_DEFAULT;
 use crate::counters::{CHECKS, MethodMetrics, Operation, RuntimeMetrics};

@@ -8,12 +8,12 @@ use folkmoot_core::mvcc::StoreCounts;
 use folkmoot_core::node::StatusCounts;
 use folkmoot_core::types::MemberId;
 use folkmoot_core::watch::HubStats;
+use folkmoot_prometheus::write_metric;
 use folkmoot_proto::etcdserverpb::Vitals;
 use folkmoot_storage::DiskSpace;
 use http::{HeaderValue, Response, StatusCode, header};
 
 use super::table::METRICS;
-use super::text::write_metric;
 use crate::counters::{Metrics, PeerMetrics, RuntimeMetrics, Surveyed};
 use crate::limits::{Client, acquire_permit, unread_bytes};
 use crate::member::{NodeHandle, Published};

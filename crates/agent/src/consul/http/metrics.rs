@@ -1,6 +1,6 @@
 //! The page `/metrics`, in Prometheus' text format.
 
-use std::fmt::Write as _;
+use folkmoot_prometheus::{Samples, Type, write_metric};
 
 use crate::catalog::{Catalog, Followed, View};
 use crate::metrics::OF_PROCESS;
@@ -37,35 +37,37 @@ const OF_NAMESPACE: [(&str, &str, Measure); 10] = [
 ];
 
 pub fn render(catalog: &Catalog) -> String {
-    let heading = |name: &str, help| {
-        let kind = if name.ends_with("_total") { "counter" } else { "gauge" };
-        format!("# HELP folkmoot_agent_{name} {help}\n# TYPE folkmoot_agent_{name} {kind}\n")
-    };
-
     let mut text = String::new();
     for &(name, help, metric) in OF_PROCESS {
-        text += &heading(name, help);
-        let value = metric.get();
-        let _ = writeln!(text, "folkmoot_agent_{name} {value}");
+        write(&mut text, name, &[], help, |out| out.integer(&[], metric.get()));
     }
 
     for (name, help, measure) in OF_NAMESPACE {
-        text += &heading(name, help);
-        for namespace in catalog.namespaces() {
-            let value = measure(&namespace.view.borrow());
-            let _ = writeln!(text, "folkmoot_agent_{name}{{namespace={:?}}} {value}", namespace.name);
-        }
+        write(&mut text, name, &["namespace"], help, |out| {
+            for namespace in catalog.namespaces() {
+                out.integer(&[&namespace.name], measure(&namespace.view.borrow()));
+            }
+        });
     }
 
-    let name = "nodes_incomplete";
-    text += &heading(
-        name,
-        "1 while the records of nodes are not followed, or some are skipped for lack of room.",
-    );
-    for nodes in catalog.namespaces().iter().filter_map(|namespace| namespace.nodes.as_ref()) {
-        let view = nodes.view.borrow();
-        let value = u8::from(view.is_partial || view.stale_since.is_some());
-        let _ = writeln!(text, "folkmoot_agent_{name}{{namespace={:?}}} {value}", nodes.name);
-    }
+    let help = "1 while the records of nodes are not followed, or some are skipped for lack of room.";
+    write(&mut text, "nodes_incomplete", &["namespace"], help, |out| {
+        for nodes in catalog.namespaces().iter().filter_map(|namespace| namespace.nodes.as_ref()) {
+            let view = nodes.view.borrow();
+            out.labelled(&[&nodes.name], view.is_partial || view.stale_since.is_some());
+        }
+    });
     text
+}
+
+/// Writes a metric with the agent's prefix.
+fn write(
+    text: &mut String,
+    name: &str,
+    labels: &'static [&'static str],
+    help: &str,
+    samples: impl FnOnce(&mut Samples<'_>),
+) {
+    let metric_type = if name.ends_with("_total") { Type::Counter } else { Type::Gauge };
+    write_metric(text, &format!("folkmoot_agent_{name}"), metric_type, labels, help, samples);
 }

@@ -2,8 +2,6 @@
 
 use std::fmt::Write as _;
 
-use crate::counters::Histogram;
-
 /// Type of a metric.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Type {
@@ -51,7 +49,7 @@ impl Number for bool {
 /// Writes the samples of one metric. Label values are given in the order of the metric's labels.
 pub struct Samples<'a> {
     text: &'a mut String,
-    name: &'static str,
+    name: &'a str,
     labels: &'static [&'static str],
     /// Number of samples written.
     count: usize,
@@ -60,7 +58,7 @@ pub struct Samples<'a> {
 /// Writes a metric with its header to `text`; nothing if `write` writes no samples.
 pub fn write_metric(
     text: &mut String,
-    name: &'static str,
+    name: &str,
     metric_type: Type,
     labels: &'static [&'static str],
     help: &str,
@@ -87,31 +85,34 @@ impl Samples<'_> {
         self.sample("", values, None, value.number());
     }
 
-    /// Writes a histogram with these label values.
-    pub fn histogram(&mut self, values: &[&str], histogram: &Histogram) {
-        self.histograms(values, [histogram]);
+    /// Like [`Self::labelled`], but never with an exponent, so that a script can read the value as an integer.
+    pub fn integer(&mut self, values: &[&str], value: u64) {
+        self.series("", values, None);
+        let _ = writeln!(self.text, " {value}");
     }
 
-    /// Writes the sum of histograms that have the same buckets; nothing if there are none.
-    pub fn histograms<'h>(&mut self, values: &[&str], histograms: impl IntoIterator<Item = &'h Histogram>) {
-        let mut histograms = histograms.into_iter();
-        let Some(mut total) = histograms.next().map(Histogram::read) else { return };
-        for histogram in histograms {
-            histogram.add_to(&mut total);
-        }
-
+    /// Writes a histogram. `counts` isn't cumulative, and its last entry counts the observations above all `bounds`.
+    pub fn buckets(&mut self, values: &[&str], bounds: &[f64], counts: &[u64], sum: f64) {
         let mut cumulative_count: u64 = 0;
-        let bounds = total.bounds.iter().copied().chain([f64::INFINITY]);
-        for (bound, count) in bounds.zip(&total.counts) {
+        let bounds = bounds.iter().copied().chain([f64::INFINITY]);
+        for (bound, count) in bounds.zip(counts) {
             cumulative_count += count;
             self.sample("_bucket", values, Some(bound), cumulative_count.number());
         }
-        self.sample("_sum", values, None, total.sum);
+        self.sample("_sum", values, None, sum);
         self.sample("_count", values, None, cumulative_count.number());
     }
 
     /// Writes one line: `name_suffix{label="value",le="bound"} value`. Only a histogram's bucket has a `bound`.
     fn sample(&mut self, suffix: &str, values: &[&str], bound: Option<f64>, value: f64) {
+        self.series(suffix, values, bound);
+        self.text.push(' ');
+        push_number(self.text, value);
+        self.text.push('\n');
+    }
+
+    /// Starts a line with the name and the labels.
+    fn series(&mut self, suffix: &str, values: &[&str], bound: Option<f64>) {
         debug_assert_eq!(values.len(), self.labels.len(), "labels of {}", self.name);
         self.count += 1;
         self.text.push_str(self.name);
@@ -136,10 +137,6 @@ impl Samples<'_> {
         if has_labels {
             self.text.push('}');
         }
-
-        self.text.push(' ');
-        push_number(self.text, value);
-        self.text.push('\n');
     }
 }
 
@@ -178,8 +175,6 @@ fn push_number(text: &mut String, number: f64) {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
 
     fn text_of(labels: &'static [&'static str], write: impl FnOnce(&mut Samples<'_>)) -> String {
@@ -224,20 +219,8 @@ mod tests {
     }
 
     #[test]
-    fn buckets_are_cumulative() {
-        let histogram = Histogram::in_seconds(Duration::from_millis(1), 2);
-        for millis in [1, 2, 9] {
-            histogram.observe(Duration::from_millis(millis));
-        }
-        let text = text_of(&["op"], |out| out.histograms(&["Put"], [&histogram, &histogram]));
-        let samples: Vec<&str> = text.lines().skip(2).collect();
-        let expected = [
-            "m_bucket{op=\"Put\",le=\"0.001\"} 2",
-            "m_bucket{op=\"Put\",le=\"0.002\"} 4",
-            "m_bucket{op=\"Put\",le=\"+Inf\"} 6",
-            "m_sum{op=\"Put\"} 0.024",
-            "m_count{op=\"Put\"} 6",
-        ];
-        assert_eq!(samples, expected);
+    fn an_integer_has_no_exponent() {
+        let text = text_of(&["a"], |out| out.integer(&["x"], 1_800_000_000));
+        assert!(text.ends_with("m{a=\"x\"} 1800000000\n"), "{text}");
     }
 }
