@@ -23,6 +23,10 @@ use crate::state::{Credentials, TlsState};
 use crate::stream::Stream;
 use crate::verify::{Remote, verifier, with_remote};
 
+/// Maximum number of handshakes that an acceptor processes concurrently; further ones wait. A handshake that is
+/// waiting for its client does not count, so stalled clients cannot block others.
+const HANDSHAKES_MAX: usize = 64;
+
 /// First byte of every TLS connection: the type of a handshake record.
 const HANDSHAKE_RECORD: u8 = 22;
 
@@ -140,7 +144,7 @@ struct Settings {
 impl Handshakes {
     fn new(options: &TlsOptions, protocol: &TlsProtocol, alpn: &[&[u8]]) -> Result<Self, TlsError> {
         let timeout = protocol.handshake_timeout;
-        let permits = Semaphore::new(protocol.handshakes_max.get().into());
+        let permits = Semaphore::new(HANDSHAKES_MAX);
         let protocol = protocol.parse()?;
         options.check()?;
 

@@ -1,6 +1,5 @@
 //! TLS settings, as configured by the operator.
 
-use std::num::NonZeroU16;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -124,9 +123,6 @@ pub struct TlsProtocol {
     pub self_signed_cert_validity: u32,
     /// Time for a client to complete the handshake.
     pub handshake_timeout: Duration,
-    /// Maximum number of handshakes that an acceptor processes concurrently; further ones wait. A handshake that is
-    /// waiting for its client does not count, so stalled clients cannot block others.
-    pub handshakes_max: NonZeroU16,
 }
 
 impl Default for TlsProtocol {
@@ -137,7 +133,6 @@ impl Default for TlsProtocol {
             cipher_suites: Vec::new(),
             self_signed_cert_validity: 1,
             handshake_timeout: Duration::from_secs(5),
-            handshakes_max: NonZeroU16::new(64).expect("not zero"),
         }
     }
 }

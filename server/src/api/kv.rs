@@ -5,7 +5,7 @@ use folkmoot_core::auth::{Auth, Call, Caller};
 use folkmoot_core::codec;
 use folkmoot_core::command::{Command, Kind};
 use folkmoot_core::error::{Error, Failure};
-use folkmoot_core::limits::{RESPONSE_BYTES_LIGHT, RESPONSE_BYTES_MAX};
+use folkmoot_core::limits::{RESPONSE_BYTES_LIGHT, RESPONSE_BYTES_MAX, TXN_DEPTH_MAX};
 use folkmoot_core::mvcc::{
     self, LazyDeleteRange, LazyResponse, LazyTxn, RangeRequest, RequestOp, TxnRequest, TxnResponse, validate,
 };
@@ -257,7 +257,7 @@ impl Kv {
 
     /// Validates a transaction, including its depth and its number of operations. Counts a limit that it exceeds.
     fn check_txn(&self, txn: &TxnRequest) -> Result<(), Error> {
-        if depth(txn) > self.node.limits().txn_depth {
+        if depth(txn) > TXN_DEPTH_MAX {
             limited(Limit::TxnDepth);
             return Err(Error::TooManyOps);
         }

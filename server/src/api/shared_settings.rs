@@ -44,7 +44,6 @@ fn for_requests(node: &NodeHandle) -> Vec<SharedSetting> {
         setting("--prefix-quotas", hash_of_set(prefix_quotas)),
         setting("--max-request-bytes", config.max_request_bytes),
         setting("--max-txn-ops", config.max_txn_ops),
-        setting("--max-txn-depth", config.limits.txn_depth),
         setting("--max-leases", config.limits.leases),
         setting("--max-users", config.limits.users),
         setting("--max-roles", config.limits.roles),

@@ -8,14 +8,16 @@ use crate::limits::{CallQueue, Limit, limited};
 
 /// Maximum wait for a thread. Short enough that the client still has time to try another member.
 const WAIT_MAX: Duration = Duration::from_secs(3);
+/// Maximum number of logins that run or wait for a thread.
+const PENDING_MAX: usize = 100;
 
 /// A bounded queue in front of blocking threads.
 pub struct LoginQueue(pub(super) CallQueue);
 
 impl LoginQueue {
-    /// Creates a queue for `pending_max` pieces of work, of which `threads` run at once.
-    pub fn new(threads: usize, pending_max: usize) -> Self {
-        Self(CallQueue::for_threads(threads, pending_max))
+    /// Creates a queue for [`PENDING_MAX`] pieces of work, of which `threads` run at once.
+    pub fn new(threads: usize) -> Self {
+        Self(CallQueue::for_threads(threads, PENDING_MAX))
     }
 
     /// Runs `work` on a blocking thread when its turn comes. Fails with `TooManyRequests` if the queue is full, or the

@@ -85,7 +85,7 @@ impl Passwords {
         };
         Self {
             cost,
-            queue: LoginQueue::new(threads, limits.pending_logins),
+            queue: LoginQueue::new(threads),
             key: rand::random(),
             known: Arc::default(),
             refused: Arc::default(),

@@ -10,6 +10,10 @@ use super::validate::{ConfigError, refuse};
 const MEMORY_BYTES_MIN: u64 = 64 << 20;
 /// Longest value of the timeouts for requests.
 const TIMEOUT_MAX: Duration = Duration::from_secs(24 * 3600);
+/// See [`ClientLimits::stream_resets`].
+const STREAM_RESETS_MAX: usize = 100_000;
+/// See [`ClientLimits::watch_buffers_bytes`].
+const WATCH_BUFFERS_BYTES_MAX: usize = 256 << 20;
 
 /// Client limits that have no equivalent in etcd. Each member enforces them locally, before a request enters the log.
 #[derive(Clone, Copy, Debug)]
@@ -21,8 +25,6 @@ pub struct ClientLimits {
     pub connections: usize,
     /// `--max-connections-per-address`. 0 means no limit.
     pub connections_per_address: usize,
-    /// `--max-connection-rate`: connections that one listener accepts per second. 0 means no limit.
-    pub connection_rate: usize,
     /// `--request-header-timeout`: time allowed for a new connection to send its first bytes, and for a client to
     /// finish HTTP/2 headers that it has started.
     pub header_timeout: Duration,
@@ -31,26 +33,17 @@ pub struct ClientLimits {
     pub idle_timeout: Duration,
     /// `--max-header-bytes`: size of the headers of a request.
     pub header_bytes: usize,
-    /// `--max-stream-resets`: how many in-flight calls a connection may cancel within ten seconds.
-    pub stream_resets: usize,
     /// `--grpc-keepalive-min-time`: minimum interval between client pings on an idle connection. Zero allows any
     /// interval.
     pub ping_interval: Duration,
-    /// `--max-txn-depth`: levels of nested transactions.
-    pub txn_depth: usize,
     /// `--max-range-bytes`: maximum estimated size of a range response. 0 means no limit.
     pub range_bytes: usize,
-    /// `--max-unread-bytes`: total size of the responses that clients have not read yet. A single connection can use a
-    /// quarter of this.
-    pub unread_bytes: usize,
     /// `--max-watches`.
     pub watches: usize,
     /// `--max-watches-per-connection`.
     pub watches_per_connection: usize,
     /// `--watch-buffer-bytes`: bytes of unsent events buffered per watch stream.
     pub watch_buffer_bytes: usize,
-    /// `--max-watch-buffer-bytes`: bytes of unsent events buffered across all watch streams.
-    pub watch_buffers_bytes: usize,
     /// `--max-leases`.
     pub leases: usize,
     /// `--max-users`.
@@ -59,14 +52,20 @@ pub struct ClientLimits {
     pub roles: usize,
     /// `--max-login-failures`: wrong passwords per minute, for one user from one address.
     pub login_failures: usize,
-    /// `--max-pending-logins`: number of passwords being hashed or waiting for a hashing thread.
-    pub pending_logins: usize,
     /// `--password-hash-threads`. 0 means one per two processors, at most four.
     pub password_threads: usize,
-    /// `--max-pending-proposals`: number of client writes waiting to be applied.
-    pub pending_proposals: usize,
     /// `--write-window-bytes`: once this many bytes of writes are in flight, further writes wait in a fair queue.
     pub write_window_bytes: usize,
+
+    // The remaining limits have no flag. Only tests and a small memory limit lower them.
+    /// In-flight calls that a connection may cancel within ten seconds.
+    pub stream_resets: usize,
+    /// Total size of the responses that clients have not read yet. A single connection can use a quarter of this.
+    pub unread_bytes: usize,
+    /// Bytes of unsent events buffered across all watch streams.
+    pub watch_buffers_bytes: usize,
+    /// Client writes waiting to be applied.
+    pub pending_proposals: usize,
 }
 
 impl Default for ClientLimits {
@@ -75,27 +74,24 @@ impl Default for ClientLimits {
             memory_bytes: 0,
             connections: 0,
             connections_per_address: 0,
-            connection_rate: 0,
             header_timeout: Duration::from_secs(5),
             idle_timeout: Duration::from_secs(30),
             header_bytes: 16 << 10,
-            stream_resets: 100_000,
             ping_interval: Duration::from_secs(5),
-            txn_depth: limits::TXN_DEPTH_MAX,
             range_bytes: 0,
-            unread_bytes: limits::UNSENT_BYTES_MAX,
             watches: 1_000_000,
             watches_per_connection: 100_000,
             watch_buffer_bytes: limits::WATCH_OUTBOX_BYTES,
-            watch_buffers_bytes: 256 << 20,
             leases: 2_000_000,
             users: 10_000,
             roles: 10_000,
             login_failures: 10,
-            pending_logins: 100,
             password_threads: 0,
-            pending_proposals: limits::PENDING_COMMANDS_MAX,
             write_window_bytes: 4 << 20,
+            stream_resets: STREAM_RESETS_MAX,
+            unread_bytes: limits::UNSENT_BYTES_MAX,
+            watch_buffers_bytes: WATCH_BUFFERS_BYTES_MAX,
+            pending_proposals: limits::PENDING_COMMANDS_MAX,
         }
     }
 }
@@ -120,20 +116,14 @@ impl ClientLimits {
         const ANY: usize = usize::MAX;
         for (flag, value, min, max) in [
             ("max-header-bytes", self.header_bytes, 8 << 10, 16 << 20),
-            ("max-stream-resets", self.stream_resets, 1, ANY),
-            ("max-txn-depth", self.txn_depth, 1, limits::TXN_DEPTH_MAX),
-            ("max-unread-bytes", self.unread_bytes, 4 * limits::UNSENT_BYTES_PER_CONNECTION_MIN, ANY),
             ("max-watches", self.watches, 1, ANY),
             ("max-watches-per-connection", self.watches_per_connection, 1, ANY),
-            ("watch-buffer-bytes", self.watch_buffer_bytes, 64 << 10, 1 << 30),
-            ("max-watch-buffer-bytes", self.watch_buffers_bytes, self.watch_buffer_bytes, ANY),
+            ("watch-buffer-bytes", self.watch_buffer_bytes, 64 << 10, WATCH_BUFFERS_BYTES_MAX),
             ("max-leases", self.leases, 1, ANY),
             ("max-users", self.users, 1, ANY),
             ("max-roles", self.roles, 1, ANY),
             ("max-login-failures", self.login_failures, 1, 1_000_000),
-            ("max-pending-logins", self.pending_logins, 1, 1_000_000),
             ("password-hash-threads", self.password_threads, 0, 64),
-            ("max-pending-proposals", self.pending_proposals, 1, limits::PENDING_COMMANDS_MAX),
             // The last write can overshoot the window, and must still fit the bound of the core.
             ("write-window-bytes", self.write_window_bytes, 1, limits::PENDING_BYTES_MAX / 2),
         ] {
@@ -171,7 +161,10 @@ mod tests {
         let usual = ClientLimits::default();
         assert_eq!(usual.check(), Ok(()));
         for (limits, error) in [
-            (ClientLimits { txn_depth: 17, ..usual }, "--max-txn-depth must be between 1 and 16 (set to 17)"),
+            (
+                ClientLimits { password_threads: 65, ..usual },
+                "--password-hash-threads must be between 0 and 64 (set to 65)",
+            ),
             (ClientLimits { watches: 0, ..usual }, "--max-watches must be at least 1 (set to 0)"),
             (
                 ClientLimits { memory_bytes: 512, ..usual },

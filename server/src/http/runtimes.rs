@@ -7,7 +7,7 @@ use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use folkmoot_core::limits;
 use folkmoot_storage::lower_thread_priority;
@@ -17,7 +17,7 @@ use tokio::sync::mpsc;
 use super::listener::{Accepted, Listener, RegisteredListener, Serves, Service};
 use super::router::Router;
 use super::serve::spawn_connection;
-use crate::limits::{Admitted, Limit, limited_for};
+use crate::limits::Admitted;
 use crate::member::{NodeHandle, spawn_thread};
 
 /// How long in-flight calls may keep running after shutdown begins.
@@ -167,31 +167,8 @@ impl Runtimes {
     }
 }
 
-/// Counts the connections that are admitted in one second.
-struct RateWindow {
-    start: Instant,
-    admitted: usize,
-}
-
-impl RateWindow {
-    const LENGTH: Duration = Duration::from_secs(1);
-
-    fn new() -> Self {
-        Self { start: Instant::now(), admitted: 0 }
-    }
-
-    fn has_ended(&self) -> bool {
-        self.start.elapsed() >= Self::LENGTH
-    }
-
-    /// Returns whether the next connection must wait for the end of the window. A `rate_max` of 0 is no limit.
-    fn is_full(&self, rate_max: usize) -> bool {
-        !self.has_ended() && rate_max > 0 && self.admitted >= rate_max
-    }
-}
-
-/// Accepts connections until the server stops, at most `--max-connection-rate` a second (0 for no limit). Passes those
-/// that the connection table admits to a runtime, and closes the others.
+/// Accepts connections until the server stops. Passes those that the connection table admits to a runtime, and closes
+/// the others.
 async fn accept_all(
     listener: &RegisteredListener,
     service: &Arc<Service>,
@@ -199,7 +176,6 @@ async fn accept_all(
     lanes: &[Lane],
 ) {
     let mut stopping = node.lifecycle().stopping();
-    let mut window = RateWindow::new();
 
     loop {
         let accepted = tokio::select! {
@@ -215,19 +191,10 @@ async fn accept_all(
             }
         };
 
-        if window.is_full(node.limits().connection_rate) {
-            limited_for(Limit::ConnectionRate, accepted.peer());
-            tokio::time::sleep_until((window.start + RateWindow::LENGTH).into()).await;
-        }
-        if window.has_ended() {
-            window = RateWindow::new();
-        }
-
         let extra = if service.serves == Serves::Metrics { METRICS_CONNECTIONS } else { 0 };
         let table = &node.budgets().connections;
         let login_required = node.authenticator().is_enabled();
         if let Some(admitted) = table.admit_or_evict(accepted.peer(), extra, login_required).await {
-            window.admitted += 1;
             deal(Incoming { accepted, admitted, service: Arc::clone(service) }, lanes);
         }
     }

@@ -17,7 +17,7 @@ use super::usage::{Charge, Purpose, Usage, unread_bytes};
 
 /// Estimated memory of a long-running call, mostly for the list of its keys.
 const LONG_CALL_BYTES: usize = 4 << 20;
-/// One connection may use this fraction (1/n) of `--max-unread-bytes`.
+/// One connection may use this fraction (1/n) of the limit on unread bytes.
 const UNREAD_SHARES: usize = 4;
 /// How often a connection that is over its limit checks whether other connections have freed capacity.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
@@ -25,7 +25,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// Resource accounting for one connection.
 pub struct Client {
     usage: Arc<Usage>,
-    /// `--max-unread-bytes`.
+    /// Limit on the unread bytes of all connections.
     all_unsent_bytes_max: usize,
     certificate: Option<Certificate>,
     is_encrypted: bool,
@@ -152,7 +152,7 @@ impl Client {
     }
 
     /// Returns this connection's limit on unread bytes. It drops to a minimum while the total across all connections is
-    /// at or above `--max-unread-bytes`.
+    /// at or above their limit.
     fn unsent_bytes_max(&self) -> usize {
         match self.has_member_capacity() {
             true => self.all_unsent_bytes_max / UNREAD_SHARES,
@@ -160,7 +160,7 @@ impl Client {
         }
     }
 
-    /// Returns whether the unread bytes of all connections are below `--max-unread-bytes`.
+    /// Returns whether the unread bytes of all connections are below their limit.
     pub fn has_member_capacity(&self) -> bool {
         unread_bytes() < self.all_unsent_bytes_max
     }

@@ -41,8 +41,6 @@ limits! {
     Connections = "connections" "--max-connections",
     /// Open connections of one address.
     ConnectionsPerAddress = "connections_per_address" "--max-connections-per-address",
-    /// New connections per second.
-    ConnectionRate = "connection_rate" "--max-connection-rate",
     /// Time for a TLS handshake.
     Handshakes = "handshakes" "--tls-handshake-timeout",
     /// Time for the first bytes of a connection, or for the headers of a request.
@@ -54,7 +52,7 @@ limits! {
     /// Open calls of one connection.
     Streams = "streams" "--max-concurrent-streams",
     /// Cancelled calls of one connection.
-    StreamResets = "stream_resets" "--max-stream-resets",
+    StreamResets = "stream_resets" "",
     /// Pings on an idle connection.
     Pings = "pings" "--grpc-keepalive-min-time",
     /// Size of a request.
@@ -64,13 +62,13 @@ limits! {
     /// Operations of a transaction.
     TxnOps = "txn_ops" "--max-txn-ops",
     /// Levels of nested transactions.
-    TxnDepth = "txn_depth" "--max-txn-depth",
+    TxnDepth = "txn_depth" "",
     /// Size of the response to a range.
     RangeBytes = "range_bytes" "--max-range-bytes",
     /// Long-running calls of one connection.
     LongCalls = "long_calls" "",
     /// Bytes of responses that a client has not read.
-    UnreadBytes = "unread_bytes" "--max-unread-bytes",
+    UnreadBytes = "unread_bytes" "",
     /// Copies of the store for `Snapshot` calls.
     StoreCopies = "store_copies" "",
     /// Watches of all clients.
@@ -78,7 +76,7 @@ limits! {
     /// Watches of one connection.
     WatchesPerConnection = "watches_per_connection" "--max-watches-per-connection",
     /// Large watch responses that clients have not read.
-    WatchBuffers = "watch_buffers" "--max-watch-buffer-bytes",
+    WatchBuffers = "watch_buffers" "",
     /// Leases in the store.
     Leases = "leases" "--max-leases",
     /// Users in the store.
@@ -88,9 +86,9 @@ limits! {
     /// Wrong passwords from one address.
     LoginFailures = "login_failures" "--max-login-failures",
     /// Passwords that wait to be hashed.
-    PendingLogins = "pending_logins" "--max-pending-logins",
+    PendingLogins = "pending_logins" "",
     /// Requests that wait for the core thread, or to be applied.
-    PendingRequests = "pending_requests" "--max-pending-proposals",
+    PendingRequests = "pending_requests" "",
     /// Time that a write spends in the fair write queue.
     WriteWindow = "write_window" "--write-window-bytes",
     /// Keys or bytes below a prefix.

@@ -1,7 +1,8 @@
 //! Clients that exceed a limit are cut off and counted in the metrics, while other clients are still served.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use folkmoot_core::limits::TXN_DEPTH_MAX;
 use folkmoot_proto::etcdserverpb as pb;
 use folkmoot_server::config::ClientLimits;
 use futures_util::future::join_all;
@@ -230,14 +231,12 @@ async fn idle_connections_are_closed_in_favour_of_new_ones() {
 }
 
 #[tokio::test]
-async fn connections_are_limited_by_address_and_by_rate() {
-    let start = Instant::now();
-    let server = with_limits(|limits| (limits.connections_per_address, limits.connection_rate) = (2, 1));
+async fn connections_are_limited_by_address() {
+    let server = with_limits(|limits| limits.connections_per_address = 2);
     let mut admitted = [server.kv().await, server.kv().await];
     for kv in &mut admitted {
         put(kv, "a", "1").await;
     }
-    assert!(start.elapsed() >= Duration::from_secs(1), "the second connection waits");
     assert_eq!(until_closed(&server, b"GET /version HTTP/1.1\r\nHost: a\r\n\r\n").await, "");
 }
 
@@ -282,7 +281,7 @@ async fn leases_users_and_roles_are_limited() {
 
 #[tokio::test]
 async fn ranges_and_transactions_are_limited() {
-    let server = with_limits(|limits| (limits.range_bytes, limits.txn_depth) = (15_000, 1));
+    let server = with_limits(|limits| limits.range_bytes = 15_000);
     let mut kv = server.kv().await;
     for key in ["a", "b"] {
         put(&mut kv, key, &"x".repeat(10_000)).await;
@@ -294,7 +293,8 @@ async fn ranges_and_transactions_are_limited() {
     assert_status(kv.range(both.clone()).await, Code::ResourceExhausted, &too_large);
     assert_status(kv.txn(txn(Op::RequestRange(both.clone()))).await, Code::ResourceExhausted, &too_large);
     kv.range(pb::RangeRequest { limit: 1, ..both }).await.unwrap();
-    let nested = kv.txn(txn(Op::RequestTxn(pb::TxnRequest::default()))).await;
+    let too_deep = (0..TXN_DEPTH_MAX).fold(pb::TxnRequest::default(), |inner, _| txn(Op::RequestTxn(inner)));
+    let nested = kv.txn(too_deep).await;
     assert_status(nested, Code::InvalidArgument, "etcdserver: too many operations in txn request");
     assert_counted(&server, &["range_bytes", "txn_depth"]).await;
 }

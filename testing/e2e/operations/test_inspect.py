@@ -239,7 +239,7 @@ def test_settings_that_must_agree_are_compared_by_their_effect(site):
     rules = [{"claims": {"sub": "hunter2"}, "roles": ["reader"]}]
     (site.folder / "issuers").write_text(json.dumps({"issuers": [issuer | {"rules": rules}]}))
     different = """--quota-backend-bytes=-1 --compact-near-quota=false --prefix-quotas=hunter2/:keys=1
-        --max-request-bytes=99999 --max-txn-ops=99 --max-txn-depth=2 --max-leases=99 --max-users=99 --max-roles=99
+        --max-request-bytes=99999 --max-txn-ops=99 --max-leases=99 --max-users=99 --max-roles=99
         --auth-token=jwt,sign-method=HS256,priv-key=key --auth-token-ttl=99 --issuers-file=issuers
         --election-timeout=1500 --heartbeat-interval=99 --auto-compaction-retention=2h --max-learners=2
         --strict-reconfig-check=false --feature-gates=LeaseCheckpoint=true

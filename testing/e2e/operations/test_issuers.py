@@ -97,7 +97,7 @@ def test_each_algorithm_logs_in_and_no_token_with_one_fault_does(site, count):
     issuer = Issuer(site)
     issuer.keys = [Key(algorithm, algorithm) for algorithm in ALGORITHMS]
     stranger = Issuer(site, "stranger")
-    flags = ["--max-pending-logins=2000", "--audit-log=audit.log"]
+    flags = ["--audit-log=audit.log"]
     [member] = start(site, issuer.settings(), stranger.settings(), flags=flags)
     for key in issuer.keys:
         member.put("shop/a", "v", token=log_in(member, issuer.token(key)))
@@ -109,7 +109,7 @@ def test_each_algorithm_logs_in_and_no_token_with_one_fault_does(site, count):
             pass
         assert "authentication failed" in message and reason in message, (message, token)
 
-    with ThreadPoolExecutor(200) as pool:
+    with ThreadPoolExecutor(80) as pool:
         list(pool.map(attempt, range(count)))
 
     assert member.call("auth/user/list", log_in(member, "secret", "root"))["users"] == [USER, "root"]

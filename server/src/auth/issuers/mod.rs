@@ -70,7 +70,7 @@ impl Issuer {
             settings.ca_file.as_deref().map(read_certificates).transpose()?.unwrap_or_default();
         Ok(Self {
             keys: Keys::load(Arc::clone(&settings), authorities_pem.as_bytes(), &config.data_dir)?,
-            queue: LoginQueue::new(THREADS, config.limits.pending_logins),
+            queue: LoginQueue::new(THREADS),
             user_change: tokio::sync::Mutex::default(),
             fingerprint: settings.fingerprint(),
             authorities_pem,

@@ -282,37 +282,22 @@ settings! {
             differs "not in etcd" => |config, text| number_into(&mut config.limits.connections, text);
         "max-connections-per-address" "N" "0" "Maximum number of connections from one IP address; 0 is no limit"
             differs "not in etcd" => |config, text| number_into(&mut config.limits.connections_per_address, text);
-        "max-connection-rate" "N" "0" "Connections that a listener accepts per second; 0 is no limit"
-            differs "not in etcd" => |config, text| number_into(&mut config.limits.connection_rate, text);
         "tls-handshake-timeout" DURATION "5s" "Time for a TLS handshake"
             differs "not in etcd" => |config, text| time_above_zero_into(&mut config.tls_protocol.handshake_timeout, text);
-        "max-tls-handshakes" "N" "64" "TLS handshakes that are computed at once; further ones wait"
-            differs "not in etcd" => |config, text| {
-                config.tls_protocol.handshakes_max = text.parse().map_err(|_| "expected a number from 1 to 65535")?;
-                Ok(())
-            };
         "request-header-timeout" DURATION "5s" "Time for the first bytes of a connection, and for the headers of an HTTP/2 request"
             differs "not in etcd" => |config, text| duration_into(&mut config.limits.header_timeout, text);
         "request-idle-timeout" DURATION "30s" "Longest pause in the body of a request, and time for the next HTTP/1 headers"
             differs "not in etcd" => |config, text| duration_into(&mut config.limits.idle_timeout, text);
         "max-header-bytes" "BYTES" "16384" "Maximum size of the headers of a request"
             differs "not in etcd" => |config, text| number_into(&mut config.limits.header_bytes, text);
-        "max-stream-resets" "N" "100000" "Unanswered calls that a connection may cancel within 10s"
-            differs "not in etcd" => |config, text| number_into(&mut config.limits.stream_resets, text);
-        "max-txn-depth" "N" "16" "Maximum levels of nested transactions, at most 16"
-            differs "not in etcd" => |config, text| number_into(&mut config.limits.txn_depth, text);
         "max-range-bytes" "BYTES" "0" "Maximum estimated size of the response to a range; 0 is no limit"
             differs "not in etcd" => |config, text| number_into(&mut config.limits.range_bytes, text);
-        "max-unread-bytes" "BYTES" "268435456" "Unread responses of all clients, above which reads wait; at most 1/16 of --max-memory-bytes applies"
-            differs "not in etcd" => |config, text| number_into(&mut config.limits.unread_bytes, text);
         "max-watches" "N" "1000000" "Maximum number of watches"
             differs "not in etcd" => |config, text| number_into(&mut config.limits.watches, text);
         "max-watches-per-connection" "N" "100000" "Maximum number of watches per connection"
             differs "not in etcd" => |config, text| number_into(&mut config.limits.watches_per_connection, text);
         "watch-buffer-bytes" "BYTES" "262144" "Unsent events of one watch stream, above which it later catches up from the history"
             differs "not in etcd" => |config, text| number_into(&mut config.limits.watch_buffer_bytes, text);
-        "max-watch-buffer-bytes" "BYTES" "268435456" "Unsent events of all watch streams, above which they later catch up; at most 1/16 of --max-memory-bytes applies"
-            differs "not in etcd" => |config, text| number_into(&mut config.limits.watch_buffers_bytes, text);
         "max-leases" "N" "2000000" "Maximum number of leases"
             differs "not in etcd" => |config, text| number_into(&mut config.limits.leases, text);
         "max-users" "N" "10000" "Maximum number of users"
@@ -321,12 +306,8 @@ settings! {
             differs "not in etcd" => |config, text| number_into(&mut config.limits.roles, text);
         "max-login-failures" "N" "10" "Wrong passwords per minute for one user from one address; ten times as many for all users"
             differs "not in etcd" => |config, text| number_into(&mut config.limits.login_failures, text);
-        "max-pending-logins" "N" "100" "Passwords that may wait to be hashed"
-            differs "not in etcd" => |config, text| number_into(&mut config.limits.pending_logins, text);
         "password-hash-threads" "N" "0" "Threads that hash passwords; 0 is one per two processors, at most 4"
             differs "not in etcd" => |config, text| number_into(&mut config.limits.password_threads, text);
-        "max-pending-proposals" "N" "65536" "Writes that may wait to be applied, at most 65536"
-            differs "not in etcd" => |config, text| number_into(&mut config.limits.pending_proposals, text);
         "write-window-bytes" "BYTES" "4194304" "Size of the writes in flight, plus 2 KiB each, above which connections and prefixes take turns"
             differs "not in etcd" => |config, text| number_into(&mut config.limits.write_window_bytes, text);
         "write-prefixes" "PREFIX,..." "/registry/events/,/registry/leases/,/registry/minions/,/registry/pods/" "Key prefixes whose writes have a fair share and metrics of their own"
