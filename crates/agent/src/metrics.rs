@@ -68,14 +68,14 @@ metrics! {
     CONNECTIONS "connections" "Open connections of clients.";
     CONNECTION_BYTES "connection_bytes" "Estimated memory of these connections, with their requests and responses.";
     EVICTED_CONNECTIONS "evicted_connections_total" "Connections that were closed to make room for others.";
-    WAITING_TASKS "waiting_tasks" "Connections, probes, registrations and large reads that wait for their turn.";
+    WAITING_TASKS "waiting_tasks" "Connections, probes, registrations and large reads that wait in a fair queue.";
     REFUSED_REGISTRATIONS "refused_registrations_total" "Registrations beyond the share of their owner.";
     UNNAMED_SERVICES "services_without_dns_name_total" "New services whose name is not a DNS label.";
     LOCAL_SERVICES "local_services" "Instances that this agent registers.";
     UNPUBLISHED_SERVICES "unpublished_services" "Those of them whose record has been missing or old for over 5 s.";
     NODE_UNPUBLISHED_SINCE "node_unpublished_since_seconds" "Unix time since which the record of this node is missing or old, or 0.";
     PROBES "probes_total" "Runs of health checks.";
-    POSTPONED_PROBES "postponed_probes_total" "Probes without a result, because the agent lacked a turn, files or memory.";
+    POSTPONED_PROBES "postponed_probes_total" "Probes without a result, because the agent lacked a permit, files or memory.";
     CHECK_CHANGES "check_changes_total" "Changes of the status of a health check.";
     INVALID_RECORDS "invalid_records_total" "Records of the registry that were skipped.";
     NAME_SEARCHES "name_searches_total" "Searches in the store for the spellings of a name.";

@@ -16,7 +16,7 @@ use super::coverage::is_service_name;
 use super::follower::Follower;
 use super::{Namespace, View};
 use crate::error::Error;
-use crate::limits::{Owner, Turns, Width, family};
+use crate::limits::{FairQueue, Owner, Width, family};
 use crate::metrics::{EVICTED_SERVICES, UNANSWERED_QUERIES};
 
 /// Estimated memory of a followed name without its records.
@@ -54,7 +54,7 @@ pub(crate) struct Demand {
     recent: Mutex<Vec<u16>>,
     hasher: RandomState,
     idle_max: Duration,
-    pub(super) reads: Turns,
+    pub(super) reads: FairQueue,
     pub(super) absent_watches: Semaphore,
     pub(super) refusals: Semaphore,
     /// The memory that the services in use have left at the last sweep.
@@ -85,7 +85,7 @@ pub(super) struct Interest {
     pub evict: Notify,
 }
 
-/// The queue in which a read waits for its turn.
+/// The queue in which a read waits for its permit.
 #[derive(Clone)]
 pub(crate) struct Queue {
     pub owner: Owner,
@@ -147,7 +147,7 @@ impl Demand {
             recent: Mutex::new(vec![0; RECENT_NAMES]),
             hasher: RandomState::new(),
             idle_max,
-            reads: Turns::new(READS),
+            reads: FairQueue::new(READS),
             absent_watches: Semaphore::new(ABSENT_WATCHES_MAX),
             refusals: Semaphore::new(REFUSALS_MAX),
             room_bytes: AtomicUsize::new(0),

@@ -16,10 +16,10 @@ use super::follow::{FIRST_RESOLVE_TIMEOUT, FOLLOW_RETRY, jittered};
 use super::spellings::{self, SPELLINGS_MAX, Spellings};
 use super::{Entry, Namespace, View};
 use crate::error::{Error, Result};
-use crate::limits::Turn;
+use crate::limits::Permit;
 use crate::metrics::{FAILED_READS, SERVICE_READS};
 
-/// A search without a result keeps its turn for this long, which bounds the rate of such searches.
+/// A search without a result keeps its permit for this long, which bounds the rate of such searches.
 const MISS_PAUSE: Duration = Duration::from_millis(10);
 /// Time for which such a search answers queries without a watch.
 const MISS_TIME: Duration = Duration::from_millis(250);
@@ -146,7 +146,7 @@ impl Follower<'_> {
         // A change of a served name may be waiting, which a flood of new names must not delay.
         let is_served = self.namespace.view.borrow().service(name).is_some();
         let queue = if is_served { &Queue::of_agent("served") } else { queue };
-        let (found, turn) = tokio::select! {
+        let (found, read_permit) = tokio::select! {
             biased;
             () = self.abandoned() => return Ok(Next::End),
             searched = self.search(queue) => searched?,
@@ -165,7 +165,7 @@ impl Follower<'_> {
             sleep(MISS_PAUSE).await;
             permit = if is_first { None } else { self.demand.absent_watches.try_acquire().ok() };
             if permit.is_none() {
-                drop(turn);
+                drop(read_permit);
                 return self.stay_without_watch(is_first).await;
             }
         }
@@ -179,7 +179,7 @@ impl Follower<'_> {
             starts.insert(spelling.as_str(), Box::pin(self.start(spelling, may_resume)).await?);
         }
         self.install(&found, &starts);
-        drop(turn);
+        drop(read_permit);
 
         if !self.namespace.view.borrow().has_read(name) {
             let lacks_ip =
@@ -260,21 +260,21 @@ impl Follower<'_> {
         }
     }
 
-    async fn turn(&self, queue: &Queue) -> Turn {
-        self.demand.reads.take(&queue.owner, &queue.subject).await
+    async fn read_permit(&self, queue: &Queue) -> Permit {
+        self.demand.reads.acquire(&queue.owner, &queue.subject).await
     }
 
-    /// Searches in a turn, and returns that too.
-    async fn search(&self, queue: &Queue) -> Result<(Spellings, Turn)> {
+    /// Searches with a permit, and returns that too.
+    async fn search(&self, queue: &Queue) -> Result<(Spellings, Permit)> {
         // The first contact with the store sets the lowest index.
         let _ = self.namespace.view.subscribe().wait_for(|view| view.is_ready).await;
-        let turn = self.turn(queue).await;
+        let read_permit = self.read_permit(queue).await;
         let search = spellings::search(self.client, self.namespace.layout.prefix(), &self.interest.name);
         let found = Box::pin(search).await;
         if found.is_err() {
             sleep(MISS_PAUSE).await;
         }
-        Ok((found?, turn))
+        Ok((found?, read_permit))
     }
 
     /// Searches from time to time, until there is a spelling beside `watched`. Drops `permit` once the service exists.
@@ -308,7 +308,7 @@ impl Follower<'_> {
 
             match self.search(&queue).await {
                 Ok((found, _)) if !found.names.is_subset(watched) => return Ok(()),
-                Ok((_, _turn)) => {
+                Ok((_, _read_permit)) => {
                     Box::pin(self.compare(watched)).await;
                     sleep(MISS_PAUSE).await;
                 }

@@ -1,7 +1,7 @@
 //! Decides when a probe runs, so that checks that hang delay no check that responds.
 //!
-//! A check waits only in a lane whose turns end after a fixed time. Neither that wait nor any other shortage of the agent
-//! is a failure of the instance.
+//! A check waits only in a lane whose permits expire after a fixed time. Neither that wait nor any other shortage of
+//! the agent is a failure of the instance.
 
 use std::borrow::Cow;
 use std::io;
@@ -16,14 +16,14 @@ use super::finding::{Failure, Finding};
 use super::probe::{Attempt, Outcome};
 use super::targets::is_special;
 use super::{Probe, Targets};
-use crate::limits::{Owner, Turns, Width};
+use crate::limits::{FairQueue, Owner, Width};
 use crate::metrics::POSTPONED_PROBES;
 use crate::os;
 
-/// Length of a turn in the lanes of new and of prompt checks.
-const PROMPT_TURN: Duration = Duration::from_secs(1);
-/// Length of a turn in the lane of slow checks. Consul's default timeout is 10 s.
-const SLOW_TURN: Duration = Duration::from_secs(12);
+/// How long a probe may hold a permit in the lanes of new and of prompt checks.
+const PROMPT_TIME_MAX: Duration = Duration::from_secs(1);
+/// How long a probe may hold a permit in the lane of slow checks. Consul's default timeout is 10 s.
+const SLOW_TIME_MAX: Duration = Duration::from_secs(12);
 /// Lookups of each lane. The subject is the host name.
 const LOOKUPS: Width = Width { subject: 4, owner: 16, all: 32 };
 /// Number of the variants of [`Pace`].
@@ -44,13 +44,13 @@ enum Pace {
     Failing,
 }
 
-/// The turns of a group of checks.
+/// The fair queues of a group of checks.
 pub struct Lanes {
     /// By [`Pace`].
-    probes: [Turns; PACES],
-    lookups: [Turns; PACES],
-    /// For probes that outlast a slow turn. These turns have no limit, so no check waits for one.
-    overtime: Turns,
+    probes: [FairQueue; PACES],
+    lookups: [FairQueue; PACES],
+    /// For probes that outlast a slow lane. These permits never expire, so no check waits for one.
+    overtime: FairQueue,
 }
 
 impl Lanes {
@@ -60,9 +60,9 @@ impl Lanes {
         // One service can fill half of a lane, and one owner three quarters.
         let width = Width { subject: all / 2, owner: all * 3 / 4, all };
         Self {
-            probes: [width; PACES].map(Turns::new),
-            lookups: [LOOKUPS; PACES].map(Turns::new),
-            overtime: Turns::new(width),
+            probes: [width; PACES].map(FairQueue::new),
+            lookups: [LOOKUPS; PACES].map(FairQueue::new),
+            overtime: FairQueue::new(width),
         }
     }
 
@@ -112,10 +112,10 @@ impl Runner<'_> {
         let result = self.follow(probe, targets, limit, &mut spent).await.transpose();
 
         // The duration selects the lane of the next probe. A probe that has used up a short `limit` is slow too.
-        let is_prompt = spent < PROMPT_TURN.min(limit);
+        let is_prompt = spent < PROMPT_TIME_MAX.min(limit);
         self.pace = if is_prompt { Pace::Prompt } else { self.slow_pace };
 
-        // There is no verdict if the probe got no turn, or if the agent itself lacked a resource.
+        // There is no verdict if the probe got no permit, or if the agent itself lacked a resource.
         let verdict = result.and_then(|result| Finding::of(result, limit));
         if matches!(verdict, Some(Finding { health: Health::Up | Health::Degraded, .. })) {
             self.passes_slowly = !is_prompt;
@@ -129,8 +129,8 @@ impl Runner<'_> {
         verdict
     }
 
-    /// Runs a probe through its redirects. Each request takes its own turns and is tested against `targets`. All share
-    /// `limit`, and add their time to `spent`. Returns `None` if a request was dropped for lack of a turn.
+    /// Runs a probe through its redirects. Each request takes its own permits and is tested against `targets`. All share
+    /// `limit`, and add their time to `spent`. Returns `None` if a request was dropped for lack of a permit.
     async fn follow(
         &self,
         probe: &Probe,
@@ -154,9 +154,9 @@ impl Runner<'_> {
             }
 
             let rest = limit.saturating_sub(*spent);
-            // In an async block, the timeout starts only with the turn.
+            // In an async block, the timeout starts only with the permit.
             let request = async { timeout(rest, Box::pin(probe.run(targets, &ips))).await };
-            let (if_not_dropped, time) = self.in_turn(request).await;
+            let (if_not_dropped, time) = self.with_permit(request).await;
             *spent += time;
 
             let Some(if_in_time) = if_not_dropped else { return Ok(None) };
@@ -168,38 +168,38 @@ impl Runner<'_> {
         }
     }
 
-    /// Returns the addresses of a host, and the time that the lookup took. `limit` starts with its turn.
+    /// Returns the addresses of a host, and the time that the lookup took. `limit` starts with its permit.
     pub async fn look_up(&self, host: &str, limit: Duration) -> (io::Result<Vec<IpAddr>>, Duration) {
         if let Some(ips) = os::fixed_addresses(host) {
             return (Ok(ips), Duration::ZERO);
         }
 
-        let turn = self.lanes.lookups[self.pace as usize].take(self.owner, host).await;
+        let permit = self.lanes.lookups[self.pace as usize].acquire(self.owner, host).await;
         let start = Instant::now();
-        let ips_or_error = timeout(limit, os::lookup(host, turn)).await;
+        let ips_or_error = timeout(limit, os::lookup(host, permit)).await;
         let ips_or_error = ips_or_error.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
         (ips_or_error, start.elapsed())
     }
 
-    /// Returns the result of `work` and the time for which it ran. When its turn ends, it moves to a slower lane. If
+    /// Returns the result of `work` and the time for which it ran. When its permit expires, it moves to a slower lane. If
     /// that is full, it is dropped, and the result is `None`.
-    async fn in_turn<T>(&self, work: impl Future<Output = T>) -> (Option<T>, Duration) {
+    async fn with_permit<T>(&self, work: impl Future<Output = T>) -> (Option<T>, Duration) {
         let Lanes { probes, overtime, .. } = self.lanes;
-        let mut turn = probes[self.pace as usize].take(self.owner, self.service).await;
+        let mut permit = probes[self.pace as usize].acquire(self.owner, self.service).await;
         let start = Instant::now();
         let mut work = Box::pin(work);
 
-        // Each move is the length of a turn, and the lane that follows it. A slow check is past the first move.
-        let moves = [(PROMPT_TURN, &probes[self.slow_pace as usize]), (SLOW_TURN, overtime)];
+        // Each move is the lifetime of a permit, and the lane that follows it. A slow check is past the first move.
+        let moves = [(PROMPT_TIME_MAX, &probes[self.slow_pace as usize]), (SLOW_TIME_MAX, overtime)];
         let starts_slow = self.pace == self.slow_pace;
         let first_move = if starts_slow { 1 } else { 0 };
         for (length, next_lane) in moves.into_iter().skip(first_move) {
             if let Ok(result) = timeout(length, &mut work).await {
                 return (Some(result), start.elapsed());
             }
-            drop(turn);
-            match next_lane.take(self.owner, self.service).now_or_never() {
-                Some(next) => turn = next,
+            drop(permit);
+            match next_lane.acquire(self.owner, self.service).now_or_never() {
+                Some(next) => permit = next,
                 None => return (None, start.elapsed()),
             }
         }
@@ -219,23 +219,24 @@ mod tests {
     async fn hanging_probes_of_many_owners_give_way_without_a_result() {
         let lanes = &Lanes::new(8);
         let slow = &lanes.probes[Pace::Failing as usize];
-        let _full = (slow.take(&Owner::Token(1), "").await, slow.take(&Owner::Token(2), "").await);
+        let _full = (slow.acquire(&Owner::Token(1), "").await, slow.acquire(&Owner::Token(2), "").await);
         let hang = |token| async move {
-            lanes.runner(&Owner::Token(token), "").in_turn(std::future::pending::<()>()).await.0
+            lanes.runner(&Owner::Token(token), "").with_permit(std::future::pending::<()>()).await.0
         };
         let mut flood = join_all([3, 4].map(hang));
         assert!((&mut flood).now_or_never().is_none());
 
         let mut runner = lanes.runner(OWNER, "");
-        assert!(runner.in_turn(async {}).now_or_never().is_none());
+        assert!(runner.with_permit(async {}).now_or_never().is_none());
         runner.pace = Pace::Prompt;
-        assert!(runner.in_turn(async {}).now_or_never().is_some());
+        assert!(runner.with_permit(async {}).now_or_never().is_some());
         assert_eq!(flood.await, [None, None]);
 
         let passing = &lanes.probes[Pace::Slow as usize];
-        let _also_full = (passing.take(&Owner::Token(1), "").await, passing.take(&Owner::Token(2), "").await);
+        let _also_full =
+            (passing.acquire(&Owner::Token(1), "").await, passing.acquire(&Owner::Token(2), "").await);
         runner.set_status(Health::Up);
-        let (result, _) = runner.in_turn(tokio::time::sleep(PROMPT_TURN * 3 / 2)).await;
+        let (result, _) = runner.with_permit(tokio::time::sleep(PROMPT_TIME_MAX * 3 / 2)).await;
         assert!(result.is_some(), "an instance that freezes must get its result");
     }
 
@@ -243,7 +244,7 @@ mod tests {
     async fn the_wait_for_a_lookup_is_no_failure() {
         let lanes = Lanes::new(8);
         let lookups = &lanes.lookups[Pace::New as usize];
-        let _hung = join_all((0..LOOKUPS.subject).map(|_| lookups.take(OWNER, "127.1"))).await;
+        let _hung = join_all((0..LOOKUPS.subject).map(|_| lookups.acquire(OWNER, "127.1"))).await;
 
         let probe = Probe::Tcp("127.1:1".into());
         let limit = Duration::from_millis(1);

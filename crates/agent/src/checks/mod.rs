@@ -151,11 +151,11 @@ pub async fn run(
 ) -> Infallible {
     // All probes that run through this function share one unnamed owner and service, and so one queue in each lane.
     let owner = Owner::Service(String::new());
-    run_in_turns(probe, schedule, targets, initial, LOCAL_LANES.runner(&owner, ""), report).await
+    run_in_lanes(probe, schedule, targets, initial, LOCAL_LANES.runner(&owner, ""), report).await
 }
 
-/// Probes for ever, and passes the status to `report` after each probe. Like [`run`], in the turns of `runner`.
-pub(crate) async fn run_in_turns(
+/// Probes for ever, and passes the status to `report` after each probe. Like [`run`], in the lanes of `runner`.
+pub(crate) async fn run_in_lanes(
     probe: &Probe,
     schedule: Schedule,
     targets: &Targets,

@@ -21,12 +21,12 @@ use self::zone::Subject;
 pub use self::zone::{Transport, Zone};
 use crate::catalog::{Namespace, Queue};
 use crate::error::Result;
-use crate::limits::{Account, Capacity, LIGHT_BYTES, Owner, Turns, Width};
+use crate::limits::{Account, Capacity, FairQueue, LIGHT_BYTES, Owner, Width};
 use crate::listener::{Listener, bind_error};
 use crate::metrics::{DNS_DROPPED, DNS_QUERIES, DNS_SHED};
 
 const QUERY_BYTES_MAX: usize = 4096;
-/// Limit of the UDP queries that wait for a turn, and of those that wait for a first read.
+/// Limit of the UDP queries that wait for a permit, and of those that wait for a first read.
 const WAITING_MAX: usize = 256;
 /// Lets the kernel keep a burst of UDP queries. It may grant less.
 const UDP_BUFFER_BYTES: usize = 1 << 20;
@@ -49,8 +49,8 @@ pub(crate) fn serve(zone: Zone, networks: &[IpNet], tcp: Listener, udp: UdpSocke
         zone,
         networks: networks.to_vec(),
         udp,
-        turns: Turns::new(Width::ONE),
-        waiting_for_turn: Arc::default(),
+        queue: FairQueue::new(Width::ONE),
+        waiting_for_permit: Arc::default(),
         waiting_for_read: Arc::default(),
     });
 
@@ -69,8 +69,8 @@ struct Server {
     networks: Vec<IpNet>,
     udp: UdpSocket,
     /// For answers about large services, which take up to milliseconds.
-    turns: Turns,
-    waiting_for_turn: Arc<Mutex<Waiting>>,
+    queue: FairQueue,
+    waiting_for_permit: Arc<Mutex<Waiting>>,
     waiting_for_read: Arc<Mutex<Waiting>>,
 }
 
@@ -102,7 +102,7 @@ struct Answer {
 
 /// The step that must precede a response.
 enum Delay {
-    Turn(Flow),
+    Permit(Flow),
     Read { namespace: Arc<Namespace>, name: String, queue: Queue },
 }
 
@@ -116,7 +116,7 @@ impl Server {
         is_allowed
     }
 
-    /// Answers a query at once, unless it is about a large service, which needs a turn, or about an unread one.
+    /// Answers a query at once, unless it is about a large service, which needs a permit, or about an unread one.
     fn answer(&self, query: &[u8], client: IpAddr, transport: Transport) -> Answer {
         let owner = || Owner::Address(network_of(client));
         // The closure rejects a large service before its records are encoded. `response` is then an error.
@@ -124,7 +124,7 @@ impl Server {
         let response = self.zone.respond_if(query, client, transport, &mut |subject| {
             delay = match subject {
                 Subject::Known(service) => (service.bytes > LIGHT_BYTES)
-                    .then(|| Delay::Turn(Flow { owner: owner(), service: service.name.clone() })),
+                    .then(|| Delay::Permit(Flow { owner: owner(), service: service.name.clone() })),
                 Subject::Unread(namespace, name) => namespace.demand.as_ref().map(|demand| Delay::Read {
                     namespace: namespace.clone(),
                     name: name.into(),
@@ -136,7 +136,7 @@ impl Server {
         Answer { response, delay }
     }
 
-    /// Waits for the first read of a service, or for a turn, or for both. A turn runs on another thread.
+    /// Waits for the first read of a service, or for a permit, or for both. Large answers use another thread.
     async fn complete(
         self: &Arc<Self>,
         mut answer: Answer,
@@ -151,10 +151,10 @@ impl Server {
             answer = self.answer(&query, client, transport);
         }
 
-        let Some(Delay::Turn(flow)) = answer.delay else { return answer.response };
+        let Some(Delay::Permit(flow)) = answer.delay else { return answer.response };
         let server = self.clone();
         let respond = move || server.zone.respond(&query, client, transport);
-        self.turns.run(&flow.owner, &flow.service, respond).await?
+        self.queue.run(&flow.owner, &flow.service, respond).await?
     }
 
     async fn serve_udp(self: Arc<Self>) {
@@ -185,7 +185,7 @@ impl Server {
         let answer = self.answer(query, client, Transport::Udp);
         let (waiting, flow) = match &answer.delay {
             None => return answer.response,
-            Some(Delay::Turn(flow)) => (&self.waiting_for_turn, flow.clone()),
+            Some(Delay::Permit(flow)) => (&self.waiting_for_permit, flow.clone()),
             Some(Delay::Read { queue, .. }) => {
                 (&self.waiting_for_read, Flow { owner: queue.owner.clone(), service: queue.subject.clone() })
             }

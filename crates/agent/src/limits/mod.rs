@@ -2,7 +2,7 @@
 
 mod connections;
 mod processor;
-mod turns;
+mod queue;
 
 use std::net::IpAddr;
 
@@ -11,9 +11,10 @@ use serde::{Deserialize, Serialize};
 
 pub use self::connections::{Account, Buffer, Capacity, Charge, ConnectionTable};
 pub use self::processor::Processor;
-pub use self::turns::{Turn, Turns, Width};
+pub use self::queue::{FairQueue, Permit};
+pub use folkmoot_shares::Width;
 
-/// Work on at most this many bytes of records takes no turn.
+/// Work on at most this many bytes of records takes no permit.
 pub const LIGHT_BYTES: usize = 128 << 10;
 /// Estimated memory of a string in a list or a map, without its text.
 pub const STRING_BYTES: usize = 64;

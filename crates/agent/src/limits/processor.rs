@@ -1,17 +1,16 @@
 //! Shares the processor time of one listener among its owners.
 //!
 //! The runtime polls ready tasks in order, so thousands of busy connections would put seconds before each step of a
-//! heartbeat. Here each poll takes a turn. A flood thus waits in its owner's queue, and that of the runtime stays short.
+//! heartbeat. Here each poll takes a permit. A flood thus waits in its owner's queue, and that of the runtime stays short.
 
 use std::cell::Cell;
 use std::future::poll_fn;
-use std::sync::Arc;
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use futures_util::FutureExt as _;
 
-use super::{Account, Turns, Width};
+use super::{Account, FairQueue, Width};
 
 /// Time of polls after which a thread looks at its sockets and timers.
 const SLICE: Duration = Duration::from_millis(1);
@@ -27,24 +26,24 @@ thread_local! {
     static USED: Cell<Duration> = const { Cell::new(Duration::ZERO) };
 }
 
-/// The queues of one listener. Clones share them.
+/// The queue of one listener. Clones share it.
 #[derive(Clone)]
-pub struct Processor(Arc<Turns>);
+pub struct Processor(FairQueue);
 
 impl Processor {
     pub fn new() -> Self {
-        Self(Arc::new(Turns::new(Width::TWO_OWNERS)))
+        Self(FairQueue::new(Width::TWO_OWNERS))
     }
 
     /// Returns the pace for one task of a connection.
     pub fn pace<'a>(&'a self, account: &'a Account) -> Pace<'a> {
-        Pace { turns: &self.0, account, debt: Duration::ZERO }
+        Pace { queue: &self.0, account, debt: Duration::ZERO }
     }
 }
 
 /// Decides when one task is polled.
 pub struct Pace<'a> {
-    turns: &'a Turns,
+    queue: &'a FairQueue,
     account: &'a Account,
     /// Duration of the polls that no rest has repaid yet.
     debt: Duration,
@@ -56,10 +55,10 @@ impl Pace<'_> {
         self.debt >= BUSY_DEBT
     }
 
-    /// Runs `task`, with one turn for each poll. It holds no turn while it waits.
+    /// Runs `task`, with one permit for each poll. It holds no permit while it waits.
     pub async fn run<F: Future + Unpin>(&mut self, mut task: F) -> F::Output {
         loop {
-            if let Poll::Ready(output) = self.poll_in_turn(&mut task).await {
+            if let Poll::Ready(output) = self.poll_with_permit(&mut task).await {
                 return output;
             }
 
@@ -70,11 +69,11 @@ impl Pace<'_> {
         }
     }
 
-    /// Waits for a turn, polls `task` once, and adds the duration of the poll to the debt.
-    async fn poll_in_turn<F: Future + Unpin>(&mut self, task: &mut F) -> Poll<F::Output> {
+    /// Waits for a permit, polls `task` once, and adds the duration of the poll to the debt.
+    async fn poll_with_permit<F: Future + Unpin>(&mut self, task: &mut F) -> Poll<F::Output> {
         // The programs of one host can be one owner, so its modest connections overtake its busy ones.
         let lane = if self.is_busy() { "busy" } else { "modest" };
-        let _turn = self.turns.take(&self.account.owner(), lane).await;
+        let _permit = self.queue.acquire(&self.account.owner(), lane).await;
 
         // Once this thread has polled for a whole slice, it yields, so that it serves its sockets and timers. After the
         // poll, this pause could swallow a wake-up of the task.

@@ -324,7 +324,7 @@ impl LocalServices {
     async fn check_targets(&self, checks: &[Check], owner: &Owner) -> Result<()> {
         // Lookups queue by owner and host, so the runner needs no service name.
         let runner = self.lanes.runner(owner, "");
-        // All lookups share one deadline, because other registrations wait until this one ends its turn.
+        // All lookups share one deadline, because other registrations wait until this one releases its permit.
         let deadline = Instant::now() + TARGET_LOOKUP_TIMEOUT;
 
         for check in checks {
@@ -556,7 +556,7 @@ impl LocalServices {
                 let targets = if origin == Origin::File { &Targets::Any } else { &self.targets };
                 let lanes = if origin == Origin::File { &LOCAL_LANES } else { &self.lanes };
                 let runner = lanes.runner(&owner, &service);
-                checks::run_in_turns(probe, *schedule, targets, initial, runner, |report| {
+                checks::run_in_lanes(probe, *schedule, targets, initial, runner, |report| {
                     if let Report { status: Health::Starting, output: Some(output), .. } = report {
                         tracing::info!(check = check.id, output, "check has not passed yet");
                     }

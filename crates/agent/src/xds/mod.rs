@@ -28,7 +28,7 @@ use tonic::body::Body;
 use self::requests::Requests;
 use self::subscriptions::Subscriptions;
 use crate::catalog::Catalog;
-use crate::limits::{Account, Processor, Turns, Width};
+use crate::limits::{Account, FairQueue, Processor, Width};
 use crate::listener::Listener;
 use crate::metrics::XDS_STREAMS;
 
@@ -46,12 +46,12 @@ struct Server {
     catalog: Catalog,
     processor: Processor,
     /// For streams with many names, each of which is looked up after a change.
-    turns: Turns,
+    queue: FairQueue,
 }
 
 pub async fn serve(catalog: Catalog, listener: Listener, acceptor: Acceptor) {
     let processor = listener.processor.clone();
-    let server = Arc::new(Server { catalog, processor, turns: Turns::new(Width::TWO_OWNERS) });
+    let server = Arc::new(Server { catalog, processor, queue: FairQueue::new(Width::TWO_OWNERS) });
     let connection = |stream, account: Account| async move {
         let service = hyper::service::service_fn(|request| {
             std::future::ready(Ok::<_, Infallible>(server.clone().call(request, account.clone())))
@@ -136,13 +136,13 @@ impl Server {
         }
     }
 
-    /// Returns the next encoded response; `None` if none is due. A stream with many names first waits for a turn.
+    /// Returns the next encoded response; `None` if none is due. A stream with many names first waits for a permit.
     async fn respond(&self, subscriptions: &mut Subscriptions, account: &Account) -> Option<Bytes> {
-        let _turn = if subscriptions.is_large() {
-            let turn = self.turns.take(&account.owner(), &account.number.to_string()).await;
+        let _permit = if subscriptions.is_large() {
+            let permit = self.queue.acquire(&account.owner(), &account.number.to_string()).await;
             // The other large streams now wait here, and not ahead of small ones in the processor's queue.
             tokio::task::yield_now().await;
-            Some(turn)
+            Some(permit)
         } else {
             None
         };

@@ -186,7 +186,7 @@ impl Subscriptions {
         self.by_type.iter().any(|subscription| subscription.is_waiting && subscription.may_differ)
     }
 
-    /// Returns whether the stream has a wildcard or many names, so that a comparison needs a turn.
+    /// Returns whether the stream has a wildcard or many names, so that a comparison needs a permit.
     pub fn is_large(&self) -> bool {
         self.by_type
             .iter()

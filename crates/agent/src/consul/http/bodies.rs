@@ -1,4 +1,4 @@
-//! Encodes a result once for all requests that want it. Large results take turns.
+//! Encodes a result once for all requests that want it. Large results wait in a fair queue.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -10,7 +10,7 @@ use tokio::sync::watch;
 
 use super::query::Blocking;
 use crate::error::{Error, Result};
-use crate::limits::{Account, Buffer, LIGHT_BYTES, Turns, Width};
+use crate::limits::{Account, Buffer, FairQueue, LIGHT_BYTES, Width};
 
 /// The parts of a result that go into the head of its response.
 #[derive(Clone, Copy)]
@@ -24,7 +24,7 @@ pub type Encoded = (Head, Arc<Buffer>);
 
 pub struct Bodies {
     slots: Mutex<HashMap<String, Weak<Slot>>>,
-    encoder: Turns,
+    encoder: FairQueue,
 }
 
 /// The newest body of one query. It exists while a request for that query waits or is being answered.
@@ -38,7 +38,7 @@ pub struct Slot {
 
 impl Bodies {
     pub fn new() -> Arc<Self> {
-        Arc::new(Self { slots: Mutex::default(), encoder: Turns::new(Width::ONE) })
+        Arc::new(Self { slots: Mutex::default(), encoder: FairQueue::new(Width::ONE) })
     }
 
     /// Waits for the change that a query asks for. Returns the current index, and the slot of the result. `key` must
@@ -94,7 +94,7 @@ impl Bodies {
     }
 
     /// Encodes a result of about `bytes`. `encode` must select the records itself, so that a waiting request holds
-    /// none. A large result is encoded on another thread, in the turn of its owner and `subject`.
+    /// none. A large result is encoded on another thread, with a permit for its owner and `subject`.
     pub async fn encode<T: Send + 'static>(
         &self,
         account: &Account,

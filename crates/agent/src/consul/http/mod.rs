@@ -51,7 +51,7 @@ use crate::consul::filter::Predicate;
 use crate::definition::node::{NODE_FROM_API, is_node};
 use crate::definition::{Check, Definition, Fields, outside};
 use crate::error::{Error, Result};
-use crate::limits::{Account, Charge, Owner, STRING_BYTES, Turns, Width, family};
+use crate::limits::{Account, Charge, FairQueue, Owner, STRING_BYTES, Width, family};
 use crate::listener::Listener;
 use crate::local::LocalServices;
 use crate::metrics::{HTTP_ERRORS, HTTP_REQUESTS};
@@ -90,10 +90,10 @@ pub struct Api {
     /// `None` without `--kv-writes`.
     kv: Option<crate::consul::kv::Store>,
     bodies: Arc<Bodies>,
-    consistent_reads: Turns,
-    changes: Turns,
-    catalog_changes: Turns,
-    surveys: Turns,
+    consistent_reads: FairQueue,
+    changes: FairQueue,
+    catalog_changes: FairQueue,
+    surveys: FairQueue,
     departure: leave::Departure,
 }
 
@@ -288,10 +288,10 @@ impl Api {
             keys: watch::Sender::new(keys::Keys::new(kv.is_some())),
             kv,
             bodies: Bodies::new(),
-            consistent_reads: Turns::new(CONSISTENT_READS),
-            changes: Turns::new(CHANGES),
-            catalog_changes: Turns::new(CATALOG_CHANGES),
-            surveys: Turns::new(operator::SURVEYS),
+            consistent_reads: FairQueue::new(CONSISTENT_READS),
+            changes: FairQueue::new(CHANGES),
+            catalog_changes: FairQueue::new(CATALOG_CHANGES),
+            surveys: FairQueue::new(operator::SURVEYS),
             departure: leave::Departure::default(),
         })
     }
@@ -620,7 +620,7 @@ impl Api {
         Ok(indexed(respond(status, JSON, account.send(body)), index, namespace, Some(&subject)))
     }
 
-    /// Runs a consistent read in its turn.
+    /// Runs a consistent read once it has a permit.
     async fn consult_store(
         &self,
         account: &Account,
@@ -628,7 +628,7 @@ impl Api {
         read: impl Future<Output = Result<()>>,
     ) -> Result<()> {
         let limited = async {
-            let _turn = self.consistent_reads.take(&account.owner(), subject).await;
+            let _permit = self.consistent_reads.acquire(&account.owner(), subject).await;
             read.await
         };
         timeout(STEP_TIME_MAX, limited)
@@ -636,7 +636,7 @@ impl Api {
             .map_err(|_| Error::unavailable("store not reached for a consistent read"))?
     }
 
-    /// Runs a heartbeat at once, and any other change in its turn. `path` is the part after `/v1/agent/`.
+    /// Runs a heartbeat at once, and any other change once it has a permit. `path` is the part after `/v1/agent/`.
     async fn write(
         self: Arc<Self>,
         path: String,
@@ -665,11 +665,11 @@ impl Api {
             // Other changes identify their instance or check by id, so those of one owner share one unnamed queue.
             _ => String::new(),
         };
-        let turn = self.changes.take(&owner, family(&service)).await;
+        let permit = self.changes.acquire(&owner, family(&service)).await;
 
         // A change must end, or be undone, even if the client disconnects.
         let change = tokio::spawn(async move {
-            let _turn = turn;
+            let _permit = permit;
             self.put(&path, &params, &body, &scopes, owner).await
         });
         change.await.map_err(|_| Error::internal("the change failed"))?

@@ -74,8 +74,9 @@ impl Api {
         let name = parse(body)?.node;
         scopes.require_node(&name)?;
         let owner = account.owner();
-        let turn = timeout(STEP_TIME_MAX, self.catalog_changes.take(&owner, &name)).await;
-        let _turn = turn.map_err(|_| Error::unavailable("too many changes wait for the store, try again"))?;
+        let permit = timeout(STEP_TIME_MAX, self.catalog_changes.acquire(&owner, &name)).await;
+        let _permit =
+            permit.map_err(|_| Error::unavailable("too many changes wait for the store, try again"))?;
 
         let request = parse(body)?;
         let services = self.namespace(request.datacenter.as_deref().or(params.get("dc")))?;

@@ -12,7 +12,7 @@ use super::{Api, Response, STEP_TIME_MAX, document};
 use crate::error::{Error, Result};
 use crate::limits::{Account, Width};
 
-/// Surveys in progress. They have their own turns, because a silent member makes each one slow.
+/// Surveys in progress. They have their own queue, because a silent member makes each one slow.
 pub(super) const SURVEYS: Width = Width { subject: 2, owner: 2, all: 4 };
 const STATUS_TIME_MAX: Duration = Duration::from_secs(2);
 /// The default of Consul's `MaxTrailingLogs`.
@@ -104,7 +104,7 @@ impl Api {
             timeout(STATUS_TIME_MAX, self.client.status(&endpoint)).await.ok()?.ok()
         };
         let survey = async {
-            let _turn = self.surveys.take(&account.owner(), "").await;
+            let _permit = self.surveys.acquire(&account.owner(), "").await;
             let members = self.client.members().await?;
             let answers = join_all(self.client.endpoints()?.into_iter().map(status)).await;
 

@@ -95,7 +95,7 @@ impl Api {
         filter: FilterText,
         encode: impl FnOnce(Predicate) -> (T, Vec<u8>) + Send + 'static,
     ) -> Result<(T, Arc<Buffer>)> {
-        // A filter can take long on few rows, so it always takes a turn on another thread.
+        // A filter can take long on few rows, so it always runs on another thread.
         let bytes = if filter.text.is_empty() { bytes } else { usize::MAX };
         let encode =
             move || match Filter::parse(&filter.text, filter.shape).and_then(|filter| filter.apply(encode)) {

@@ -42,7 +42,7 @@ use self::snapshot::{LoadError, Selection, Snapshot};
 use self::trouble::Trouble;
 use crate::config::Config;
 use crate::error::{Error, Result};
-use crate::limits::{Owner, Turn, Turns, Width, family};
+use crate::limits::{FairQueue, Owner, Permit, Width, family};
 use crate::local::LocalServices;
 use crate::metrics::KV_CONFLICTS;
 
@@ -58,7 +58,7 @@ const LARGE_DIVISOR: usize = 64;
 const LARGE_SNAPSHOTS: Width = Width { subject: 1, owner: 2, all: 3 };
 const READS: Width = Width { subject: 8, owner: 24, all: 32 };
 const WRITES: Width = Width { subject: 16, owner: 48, all: 64 };
-/// Renewals have their own turns, so that no other flood can end a session.
+/// Renewals have their own queue, so that no other flood can end a session.
 const RENEWALS: Width = Width { subject: 2, owner: 24, all: 32 };
 
 /// The client of a request, and its time.
@@ -94,8 +94,8 @@ impl Caller {
         Err(Error::internal("store unreachable or busy, the request had no effect, retry later"))
     }
 
-    async fn turn(&self, turns: &Turns, subject: &str) -> Result<Turn> {
-        self.in_time(async { Ok(turns.take(&self.owner, subject).await) }).await
+    async fn permit(&self, queue: &FairQueue, subject: &str) -> Result<Permit> {
+        self.in_time(async { Ok(queue.acquire(&self.owner, subject).await) }).await
     }
 
     /// Repeats a call that may safely run twice, until it gets an answer.
@@ -155,10 +155,10 @@ pub struct Store {
     sweep_due: Notify,
     /// Each creation of a session holds a read lock, so that none ends after the node has left.
     has_departed: RwLock<bool>,
-    reads: Turns,
-    writes: Turns,
-    renewals: Turns,
-    large_snapshots: Turns,
+    reads: FairQueue,
+    writes: FairQueue,
+    renewals: FairQueue,
+    large_snapshots: FairQueue,
 }
 
 impl Store {
@@ -175,10 +175,10 @@ impl Store {
             live: Mutex::default(),
             sweep_due: Notify::new(),
             has_departed: RwLock::default(),
-            reads: Turns::new(READS),
-            writes: Turns::new(WRITES),
-            renewals: Turns::new(RENEWALS),
-            large_snapshots: Turns::new(LARGE_SNAPSHOTS),
+            reads: FairQueue::new(READS),
+            writes: FairQueue::new(WRITES),
+            renewals: FairQueue::new(RENEWALS),
+            large_snapshots: FairQueue::new(LARGE_SNAPSHOTS),
         })
     }
 
@@ -196,18 +196,18 @@ impl Store {
 
     /// Reads the current records.
     pub async fn read(&self, caller: &Caller, selection: &Selection) -> Result<Snapshot> {
-        let _turn = caller.turn(&self.reads, &caller.subject).await?;
+        let _permit = caller.permit(&self.reads, &caller.subject).await?;
         caller.in_time(Box::pin(self.load_without_orphans(caller, selection))).await
     }
 
     /// Applies one operation, or returns why it is refused.
     pub async fn write(&self, caller: &Caller, operation: &Operation) -> Result<Option<Refusal>> {
-        let _turn = caller.turn(&self.writes, &caller.subject).await?;
+        let _permit = caller.permit(&self.writes, &caller.subject).await?;
         let attempt = self.apply(caller, std::slice::from_ref(operation), Guard::Effect).await?;
         Ok(attempt.outcome.refusals.first().map(|(_, refusal)| *refusal))
     }
 
-    /// Applies all operations or none. Also returns the snapshot, whose turn must last while the rows are in memory.
+    /// Applies all operations or none. Also returns the snapshot, whose permit must last while the rows are in memory.
     pub async fn transact(&self, caller: &Caller, operations: &[Operation]) -> Result<(Outcome, Snapshot)> {
         let selection = operations::selection(operations);
         if !operations.iter().any(|operation| operation.verb.is_write()) {
@@ -215,7 +215,7 @@ impl Store {
             return Ok((evaluate(&snapshot, operations, &Commit::PLANNED), snapshot));
         }
 
-        let _turn = caller.turn(&self.writes, &caller.subject).await?;
+        let _permit = caller.permit(&self.writes, &caller.subject).await?;
         let Attempt { snapshot, outcome, guard, response } =
             self.apply(caller, operations, Guard::Rows).await?;
         let Some(response) = response else { return Ok((outcome, snapshot)) };
@@ -324,16 +324,16 @@ impl Store {
 
     /// Reads records at a revision, or with 0 at the current one. The caller limits the time.
     async fn load(&self, caller: &Caller, selection: &Selection, revision: i64) -> Result<Snapshot> {
-        let mut turn = None;
+        let mut permit = None;
         let mut bytes_max = self.snapshot_bytes_max / LARGE_DIVISOR;
         loop {
             match Box::pin(Snapshot::load(&self.client, selection, revision, bytes_max)).await {
                 Ok(mut snapshot) => {
-                    snapshot.turn = turn;
+                    snapshot.permit = permit;
                     return Ok(snapshot);
                 }
-                Err(LoadError::TooLarge) if turn.is_none() => {
-                    turn = Some(self.large_snapshots.take(&caller.owner, &caller.subject).await);
+                Err(LoadError::TooLarge) if permit.is_none() => {
+                    permit = Some(self.large_snapshots.acquire(&caller.owner, &caller.subject).await);
                     bytes_max = self.snapshot_bytes_max;
                 }
                 Err(LoadError::TooLarge) => {

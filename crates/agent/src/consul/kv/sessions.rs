@@ -24,7 +24,7 @@ impl Store {
         session: &Session,
         ttl: Option<Duration>,
     ) -> Result<String> {
-        let _turn = caller.turn(&self.writes, &caller.subject).await?;
+        let _permit = caller.permit(&self.writes, &caller.subject).await?;
         self.live.lock().admit(session.share)?;
         let has_departed = self.has_departed.read().await;
         if *has_departed {
@@ -76,7 +76,7 @@ impl Store {
 
     /// Restarts the TTL of a session, and returns its record; `None` if it has ended.
     pub async fn renew_session(&self, caller: &Caller, id: &str) -> Result<Option<KeyValue>> {
-        let _turn = caller.turn(&self.renewals, id).await?;
+        let _permit = caller.permit(&self.renewals, id).await?;
         let Some(record) = self.get(caller, Folder::Sessions, id).await? else { return Ok(None) };
         if record.lease == 0 || self.keep_alive(caller, record.lease).await? {
             return Ok(Some(record));
@@ -89,7 +89,7 @@ impl Store {
 
     /// Ends a session, if it exists.
     pub async fn destroy_session(&self, caller: &Caller, id: &str) -> Result<()> {
-        let _turn = caller.turn(&self.writes, &caller.subject).await?;
+        let _permit = caller.permit(&self.writes, &caller.subject).await?;
         self.end_session(caller, id).await
     }
 

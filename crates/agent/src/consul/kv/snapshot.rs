@@ -9,7 +9,7 @@ use folkmoot_client::{Client, Compare, Error, Get, Is, KeyValue, Keys, Txn};
 use super::history::below;
 use super::layout::{Entry, Folder, Lock, Session, decode, is_reserved, record_bytes};
 use super::plan::ranges_around;
-use crate::limits::Turn;
+use crate::limits::Permit;
 
 /// The store's default limit.
 const GETS_PER_TRANSACTION: usize = 128;
@@ -68,7 +68,7 @@ pub struct Snapshot {
     pub bytes: usize,
     records: BTreeMap<String, KeyValue>,
     /// Bounds the number of large snapshots.
-    pub(super) turn: Option<Turn>,
+    pub(super) permit: Option<Permit>,
 }
 
 pub enum LoadError {
