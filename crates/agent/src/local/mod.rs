@@ -32,7 +32,7 @@ use crate::definition::node::{NODE_FROM_API, NODE_MAINTENANCE, is_node};
 use crate::definition::{Check, CheckKind, Definition, MAINTENANCE_PREFIX, Origin};
 use crate::disk::{DataDir, Folder};
 use crate::error::{Error, Result};
-use crate::limits::Owner;
+use crate::limits::{FairQueue, Owner, Width};
 use crate::metrics::CHECK_CHANGES;
 use crate::os;
 
@@ -43,7 +43,8 @@ const PUBLISH_TIMEOUT: Duration = Duration::from_secs(5);
 const STALE_PUBLISH_TIMEOUT: Duration = Duration::from_millis(250);
 /// Longest pause between two tests of a TTL check.
 const TTL_PAUSE_MAX: Duration = Duration::from_secs(1);
-const ID_LOCKS: usize = 256;
+/// Each id counts as an owner, so that a slow change never delays another id.
+const CHANGES_PER_ID: Width = Width { subject: 1, owner: 1, all: usize::MAX };
 
 /// Fails unless the caller may register a service of this name. The empty name stands for the node.
 pub type Authorize<'a> = &'a (dyn Fn(&str) -> Result<()> + Sync);
@@ -52,8 +53,8 @@ pub struct LocalServices {
     pub node: String,
     /// Empty if it is unknown. Loopback would make the gateways of other hosts call themselves.
     pub address: String,
-    /// Orders the changes of an id, by its hash, so that undoing one cannot restore another refused one.
-    id_locks: [tokio::sync::Mutex<()>; ID_LOCKS],
+    /// Orders the changes of an id, so that undoing one cannot restore another refused one.
+    id_locks: FairQueue,
     /// The ids whose file is behind the table.
     unsaved: Mutex<BTreeSet<String>>,
     /// The writes that have not started yet, by id.
@@ -107,7 +108,7 @@ impl LocalServices {
         Ok(Arc::new(Self {
             node: node.name.clone(),
             address: node.address.clone(),
-            id_locks: [const { tokio::sync::Mutex::const_new(()) }; ID_LOCKS],
+            id_locks: FairQueue::new(CHANGES_PER_ID),
             unsaved: Mutex::default(),
             queued_writes: Mutex::default(),
             table: Mutex::new(Table::new(node, config.budget().definition_bytes)),
@@ -348,9 +349,8 @@ impl LocalServices {
         authorize: Authorize<'_>,
         edit: impl FnOnce(Option<&Local>) -> Result<Option<Local>>,
     ) -> Result<()> {
-        let hash = xxhash_rust::xxh3::xxh3_64(id.as_bytes());
         // Changes of one id run one at a time, each up to its possible undo.
-        let _id_lock = self.id_locks[hash as usize % ID_LOCKS].lock().await;
+        let _id_lock = self.id_locks.acquire(&Owner::Service(id.into()), "").await;
 
         let (old, new, published) = {
             let mut table = self.table.lock();
