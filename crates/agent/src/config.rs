@@ -71,7 +71,8 @@ pub struct Config {
     /// File with one token per line, followed by its scopes
     ///
     /// The scopes are read, read:KEY_PREFIX, write:KEY_PREFIX, session, leave, register:SERVICE_PREFIX and
-    /// node:NAME_PREFIX.
+    /// node:NAME_PREFIX. A register scope also reserves the instance and check ids with its prefix, and a token's
+    /// write scopes protect its sessions.
     ///
     /// A change of the file applies after about two seconds, without a signal.
     #[arg(long, help_heading = "HTTP", value_name = "FILE")]

@@ -126,9 +126,9 @@ impl Definition {
                 "too many checks for one instance or node, remove some limit={CHECKS_MAX}"
             )));
         }
+        // Gateways go by these ids alone, so one instance's check could take other instances out of service.
         let is_reserved = check.id.starts_with(MAINTENANCE_PREFIX)
-            || (node::is_node(&self.instance.id)
-                && [node::NODE_MAINTENANCE, node::AGENT_ALIVE].contains(&&*check.id));
+            || [node::NODE_MAINTENANCE, node::AGENT_ALIVE].contains(&&*check.id);
         if is_reserved || self.checks.iter().any(|other| other.id == check.id) {
             return Err(Error::invalid(format!("check id is repeated or reserved id={:?}", check.id)));
         }

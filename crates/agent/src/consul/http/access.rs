@@ -12,6 +12,10 @@ use super::token_file::TokenFile;
 use crate::config::Config;
 use crate::error::{Error, Result};
 
+/// A check's default id is this prefix and the id of its instance.
+const CHECK_ID_PREFIX: &str = "service:";
+const UUID_DIGITS: usize = 32;
+
 pub struct Access {
     pub token_file: Option<Arc<TokenFile>>,
     hosts: Vec<String>,
@@ -43,12 +47,36 @@ impl Access {
         scopes.ok_or_else(|| Error::forbidden("permission denied, send a valid token in X-Consul-Token"))
     }
 
+    /// Fails if the id of an instance or check is reserved for other tokens.
+    pub fn require_id(&self, scopes: &Scopes, id: &str) -> Result<()> {
+        let name = id.trim_start_matches(CHECK_ID_PREFIX);
+        // A random id can begin with a prefix such as `db` by chance.
+        if scopes.may_register(name) || is_random(name) {
+            return Ok(());
+        }
+
+        if self.token_file.as_ref().is_some_and(|file| file.is_reserved(name)) {
+            return Err(Error::forbidden(format!(
+                "permission denied, another token's register scope covers the id, begin it with the name of \
+                 your service id={id:?}"
+            )));
+        }
+        Ok(())
+    }
+
     /// Returns whether a `Host` header has an IP address, `localhost`, or a name from `--http-host`.
     fn is_own_host(&self, host: &str) -> bool {
         let Ok(authority) = host.parse::<Authority>() else { return false };
         let name = authority.host().trim_matches(['[', ']']);
         name.parse::<IpAddr>().is_ok() || self.hosts.iter().any(|known| known.eq_ignore_ascii_case(name))
     }
+}
+
+/// Returns whether an id is a UUID, with or without dashes, up to its first colon. A check's number may follow that.
+fn is_random(id: &str) -> bool {
+    let stem = id.split_once(':').map_or(id, |(stem, _)| stem);
+    let mut digits = stem.bytes().filter(|byte| *byte != b'-');
+    digits.clone().count() == UUID_DIGITS && digits.all(|digit| digit.is_ascii_hexdigit())
 }
 
 /// Returns a header, unless it is empty or no text.

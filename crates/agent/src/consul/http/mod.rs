@@ -701,6 +701,12 @@ impl Api {
         match path.splitn(3, '/').collect::<Vec<_>>()[..] {
             ["service", "register"] => {
                 let mut definition = Definition::from_request(body)?;
+                authorize(&definition.instance.service)?;
+                self.access.require_id(scopes, &definition.instance.id)?;
+                for check in &definition.checks {
+                    self.access.require_id(scopes, &check.id)?;
+                }
+
                 // All programs of this host have the same address, and must not compete for one share. Without a
                 // client, the instance and its probes use the shares of its service.
                 definition.client = (!is_this_host(&owner)).then_some(owner);
@@ -714,6 +720,7 @@ impl Api {
             ["maintenance"] => set_maintenance(NODE_FROM_API).await,
             ["check", "register"] => {
                 let (id, check) = Check::from_request(body)?;
+                self.access.require_id(scopes, &check.id)?;
                 local.register_check(&id, check, authorize).await
             }
             ["check", "deregister", id] => local.deregister_check(id, authorize).await,

@@ -84,6 +84,10 @@ impl Scopes {
         Ok(())
     }
 
+    pub fn write_prefixes(&self) -> &[String] {
+        &self.write
+    }
+
     pub fn require_session(&self) -> Result<()> {
         if !self.may_use_sessions {
             return Err(Error::forbidden("permission denied, the token lacks scope=session"));
@@ -106,9 +110,17 @@ impl Scopes {
         Ok(())
     }
 
+    /// Returns whether other tokens need a scope of their own to use this id. `register:*` reserves nothing.
+    pub fn reserves(&self, id: &str) -> bool {
+        self.register.iter().any(|prefix| !prefix.is_empty() && id.starts_with(prefix))
+    }
+
+    pub fn may_register(&self, name: &str) -> bool {
+        self.register.iter().any(|prefix| name.starts_with(prefix))
+    }
+
     pub fn require_register(&self, service: &str) -> Result<()> {
-        let is_covered = self.register.iter().any(|prefix| service.starts_with(prefix));
-        if !is_covered {
+        if !self.may_register(service) {
             return Err(Error::forbidden(
                 "permission denied, no register scope of the token covers the service",
             ));

@@ -16,7 +16,7 @@ use crate::consul::kv::snapshot::{Selection, Snapshot};
 use crate::consul::kv::{Caller, Changes, Store};
 use crate::definition::{Fields, parse_duration};
 use crate::error::{Error, Result};
-use crate::limits::{Account, Owner, family};
+use crate::limits::Account;
 
 const TTL_MIN: Duration = Duration::from_secs(10);
 const TTL_MAX: Duration = Duration::from_secs(24 * 3600);
@@ -164,7 +164,7 @@ fn parse_session(body: &[u8], own_node: &str) -> Result<Session> {
         checks: checks.unwrap_or_default(),
         node_checks: node_checks.unwrap_or_default(),
         service_checks,
-        share: 0,
+        ..Session::default()
     };
     if encode(&session).len() > SESSION_BYTES_MAX {
         return Err(Error::invalid(format!(
@@ -207,11 +207,11 @@ impl Api {
         let store = self.kv_store(params)?;
         scopes.require_session()?;
 
-        let caller = store.caller(account.owner(), SUBJECT);
+        let caller = store.caller(account.owner(), SUBJECT).with_write_prefixes(scopes.write_prefixes());
         let answer = match path {
             ["create"] => {
                 self.require_presence()?;
-                json!({"ID": self.create_session(store, &caller, body, account.owner()).await?})
+                json!({"ID": self.create_session(store, &caller, body).await?})
             }
             ["destroy", id] => {
                 store.destroy_session(&caller, &parse_id(id)?).await?;
@@ -229,15 +229,9 @@ impl Api {
         Ok(document(&answer, account))
     }
 
-    async fn create_session(
-        &self,
-        store: &Store,
-        caller: &Caller,
-        body: &[u8],
-        owner: Owner,
-    ) -> Result<String> {
+    async fn create_session(&self, store: &Store, caller: &Caller, body: &[u8]) -> Result<String> {
         let own_node = &self.local.node;
-        let mut session = parse_session(body, own_node)?;
+        let session = parse_session(body, own_node)?;
         let ttl = parse_ttl(&session.ttl)?;
 
         let node = &session.node;
@@ -255,12 +249,6 @@ impl Api {
             return Err(Error::internal(format!("check is missing or in critical state check={check:?}")));
         }
 
-        // All programs of a host have one address, so the name of the session tells them apart.
-        let creator = match owner {
-            Owner::Token(_) => format!("{owner:?}"),
-            _ => format!("{own_node}/{owner:?}/{}", family(&session.name)),
-        };
-        session.share = xxhash_rust::xxh3::xxh3_64(creator.as_bytes());
-        store.create_session(caller, &session, ttl).await
+        store.create_session(caller, session, ttl).await
     }
 }

@@ -65,6 +65,11 @@ impl TokenFile {
         self.tokens.read().get(&hash).cloned()
     }
 
+    /// Returns whether any token [reserves](Scopes::reserves) this id.
+    pub fn is_reserved(&self, id: &str) -> bool {
+        self.tokens.read().values().any(|scopes| scopes.reserves(id))
+    }
+
     /// Reads the file, and applies it at once.
     pub fn reload(&self) -> Result<()> {
         let mut progress = self.progress.lock();

@@ -151,7 +151,7 @@ impl Api {
         let operation = parse_write(method, key, params, body)?;
         check(&operation, scopes)?;
 
-        let caller = store.caller(account.owner(), key);
+        let caller = store.caller(account.owner(), key).with_write_prefixes(scopes.write_prefixes());
         match store.write(&caller, &operation).await? {
             Some(refusal @ Refusal::UnknownSession) => Err(Error::internal(refusal.describe(&operation))),
             refusal => Ok(document(&refusal.is_none().into(), account)),
@@ -171,8 +171,8 @@ impl Api {
         drop(body);
 
         let first_key = operations.first().map_or("", |operation| &operation.key);
-        let (outcome, snapshot) =
-            store.transact(&store.caller(account.owner(), first_key), &operations).await?;
+        let caller = store.caller(account.owner(), first_key).with_write_prefixes(scopes.write_prefixes());
+        let (outcome, snapshot) = store.transact(&caller, &operations).await?;
 
         let is_read = !operations.iter().any(|operation| operation.verb.is_write());
         let is_applied = outcome.refusals.is_empty();

@@ -141,6 +141,9 @@ pub struct Session {
     pub service_checks: Vec<String>,
     /// A hash of the creator. The session and its locks count towards that share.
     pub share: u64,
+    /// The write scopes of the token that created the session. They decide which other tokens may use it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub write_prefixes: Vec<String>,
 }
 
 impl Session {

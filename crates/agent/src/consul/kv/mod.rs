@@ -35,7 +35,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 pub use self::changes::Changes;
 pub use self::conditions::SESSIONS_MAX;
 use self::conditions::{Guard, conditions};
-use self::layout::Folder;
+use self::layout::{Folder, Session};
 use self::live::Live;
 use self::operations::{Commit, Operation, Outcome, Refusal, Verb, evaluate};
 use self::snapshot::{LoadError, Selection, Snapshot};
@@ -64,6 +64,8 @@ const RENEWALS: Width = Width { subject: 2, owner: 24, all: 32 };
 /// The client of a request, and its time.
 pub struct Caller {
     owner: Owner,
+    /// The prefixes of the keys that the client may write.
+    write_prefixes: Vec<String>,
     /// Requests with different subjects wait in different queues.
     subject: String,
     start: Instant,
@@ -73,6 +75,29 @@ pub struct Caller {
 }
 
 impl Caller {
+    pub fn with_write_prefixes(self, prefixes: &[String]) -> Self {
+        Self { write_prefixes: prefixes.to_vec(), ..self }
+    }
+
+    /// Returns the share that a session of this client counts towards, if the client has a token.
+    fn token_share(&self) -> Option<u64> {
+        let Owner::Token(token) = self.owner else { return None };
+        Some(token.into())
+    }
+
+    /// Fails unless the client created the session, or may write all keys that its creator could. Such a client could
+    /// delete the session's locks anyway, and this lets a rotated token keep its sessions.
+    fn require_access_to(&self, session: &Session) -> Result<()> {
+        let may_write = |prefix: &String| self.write_prefixes.iter().any(|own| prefix.starts_with(own));
+        let is_creator = self.token_share() == Some(session.share);
+        if is_creator || session.write_prefixes.iter().all(may_write) {
+            return Ok(());
+        }
+        Err(Error::forbidden(
+            "permission denied, the session belongs to a token with other write scopes, create your own",
+        ))
+    }
+
     /// Runs a step that does not apply the client's change, and fails when the time of the request is over.
     pub async fn in_time<T>(&self, step: impl Future<Output = Result<T>>) -> Result<T> {
         let cut_off = async {
@@ -187,6 +212,7 @@ impl Store {
         let subject = family(name.split('/').next().unwrap_or_default()).to_owned();
         Caller {
             owner,
+            write_prefixes: Vec::new(),
             subject,
             start: Instant::now(),
             conflicts: AtomicU32::new(0),
@@ -250,6 +276,12 @@ impl Store {
         let selection = operations::selection(operations);
         loop {
             let snapshot = caller.in_time(Box::pin(self.load_without_orphans(caller, &selection))).await?;
+            // A lock counts towards the share of its session's creator.
+            let locks = operations.iter().filter(|operation| operation.verb == Verb::Lock);
+            for session in locks.filter_map(|lock| snapshot.session(&lock.session)) {
+                caller.require_access_to(&session)?;
+            }
+
             let outcome = evaluate(&snapshot, operations, &Commit::PLANNED);
             if !outcome.refusals.is_empty() || outcome.effect.is_empty() {
                 return Ok(Attempt { snapshot, outcome, guard, response: None });

@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use folkmoot_client::{Compare, Delete, ErrorKind, KeyValue, Put, Txn};
 
-use super::layout::{Folder, Session, encode, has_left_since};
+use super::layout::{Folder, Session, decode, encode, has_left_since};
 use super::{Caller, Store};
 use crate::error::{Error, Result};
+use crate::limits::family;
 
 /// Consul ends a session after twice its TTL. Patroni relies on that, and requests half the time that it needs.
 const TTL_FACTOR: u32 = 2;
@@ -17,13 +18,22 @@ fn random_id() -> String {
 }
 
 impl Store {
-    /// Stores a new session, and returns its id.
+    /// Stores a new session that belongs to the caller, and returns its id.
     pub async fn create_session(
         &self,
         caller: &Caller,
-        session: &Session,
+        mut session: Session,
         ttl: Option<Duration>,
     ) -> Result<String> {
+        if let Some(share) = caller.token_share() {
+            session.share = share;
+            session.write_prefixes.clone_from(&caller.write_prefixes);
+        } else {
+            // All programs of a host have one address, so the name of the session tells them apart.
+            let creator = format!("{}/{:?}/{}", self.local.node, caller.owner, family(&session.name));
+            session.share = xxhash_rust::xxh3::xxh3_64(creator.as_bytes());
+        }
+
         let _permit = caller.permit(&self.writes, &caller.subject).await?;
         self.live.lock().admit(session.share)?;
         let has_departed = self.has_departed.read().await;
@@ -36,12 +46,12 @@ impl Store {
             // This read also makes an outage fail the request before anything is written.
             let node = self.get(caller, Folder::Nodes, &session.node).await?;
             let transaction = if session.needs_node() {
-                self.require_node(caller, session, node).await?
+                self.require_node(caller, &session, node).await?
             } else {
                 Txn::new()
             };
 
-            let mut put = Put::new(Folder::Sessions.key(&id), encode(session));
+            let mut put = Put::new(Folder::Sessions.key(&id), encode(&session));
             if let Some(ttl) = ttl {
                 put = put.lease(self.grant(caller, ttl * TTL_FACTOR).await?);
             }
@@ -77,7 +87,7 @@ impl Store {
     /// Restarts the TTL of a session, and returns its record; `None` if it has ended.
     pub async fn renew_session(&self, caller: &Caller, id: &str) -> Result<Option<KeyValue>> {
         let _permit = caller.permit(&self.renewals, id).await?;
-        let Some(record) = self.get(caller, Folder::Sessions, id).await? else { return Ok(None) };
+        let Some(record) = self.own_session(caller, id).await? else { return Ok(None) };
         if record.lease == 0 || self.keep_alive(caller, record.lease).await? {
             return Ok(Some(record));
         }
@@ -90,7 +100,17 @@ impl Store {
     /// Ends a session, if it exists.
     pub async fn destroy_session(&self, caller: &Caller, id: &str) -> Result<()> {
         let _permit = caller.permit(&self.writes, &caller.subject).await?;
+        self.own_session(caller, id).await?;
         self.end_session(caller, id).await
+    }
+
+    /// Returns the record of a session, if it exists. Fails if the caller may not use it.
+    async fn own_session(&self, caller: &Caller, id: &str) -> Result<Option<KeyValue>> {
+        let record = self.get(caller, Folder::Sessions, id).await?;
+        if let Some(session) = record.as_ref().and_then(decode::<Session>) {
+            caller.require_access_to(&session)?;
+        }
+        Ok(record)
     }
 
     pub(super) async fn end_session(&self, caller: &Caller, id: &str) -> Result<()> {
