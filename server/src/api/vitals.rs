@@ -10,7 +10,7 @@ use folkmoot_storage::DiskSpace;
 use folkmoot_tls::{Expiry, TlsState};
 
 use super::shared_settings::shared_settings;
-use crate::member::NodeHandle;
+use crate::member::{LeaseLimit, NodeHandle};
 use crate::upkeep::{fullest_disk, state_memory_percent};
 
 /// Begins each error of a status that names a setting with which the member could not start again.
@@ -122,11 +122,12 @@ fn limits(node: &NodeHandle) -> Vec<LimitUsage> {
     let limits = node.limits();
     let connections = node.counters().runtimes().iter().map(|runtime| runtime.connections.get()).sum();
     let leases = node.status().counts().leases as u64;
+    let lease_limit = LeaseLimit::of(node);
     let watches = node.watches().hub().stats().watcher_count as u64;
     vec![
         usage("connections", "--max-connections", percent(connections, limits.connections as u64)),
         usage("keys", "--max-memory-bytes", state_memory_percent(node)),
-        usage("leases", "--max-leases", percent(leases, limits.leases as u64)),
+        usage("leases", lease_limit.flag, percent(leases, lease_limit.leases as u64)),
         usage("memory", "--max-memory-bytes", percent(crate::os::resident_bytes(), limits.memory_bytes)),
         usage("watches", "--max-watches", percent(watches, limits.watches as u64)),
     ]

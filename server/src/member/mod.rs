@@ -29,7 +29,7 @@ mod wal_thread;
 pub mod watch;
 mod work;
 
-pub use admission::Space;
+pub use admission::{LeaseLimit, Space};
 pub use certificates::{Certificates, acceptor_for};
 pub use clock::wall_ms;
 pub use core_thread::CoreThread;

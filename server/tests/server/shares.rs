@@ -73,6 +73,39 @@ async fn each_greedy_user_leaves_watches_and_leases_for_the_next() {
     }
 }
 
+/// Sends `count` grants at once, and returns the refusals.
+async fn grant_at_once(server: &TestServer, token: &str, count: usize) -> Vec<tonic::Status> {
+    let lease = server.lease().await;
+    let grant =
+        async || lease.clone().lease_grant(by(token, pb::LeaseGrantRequest { id: 0, ttl: 3600 })).await;
+    let results = futures_util::future::join_all((0..count).map(|_| grant())).await;
+    results.into_iter().filter_map(Result::err).collect()
+}
+
+#[tokio::test]
+async fn a_burst_of_grants_leaves_leases_for_the_next_user() {
+    let (server, [eve, ann, _]) = with_users(|limits| limits.leases = 64).await;
+
+    let granted = 500 - grant_at_once(&server, &eve, 500).await.len();
+
+    assert!((1..=60).contains(&granted), "{granted}");
+    assert!(grant_at_once(&server, &ann, 1).await.is_empty());
+}
+
+#[tokio::test]
+async fn leases_run_out_before_the_store_is_full() {
+    let server = TestServer::start_with(|config| {
+        with_long_request_timeout(config);
+        config.quota_backend_bytes = 1 << 20;
+        config.compact_near_quota = Some(true);
+    });
+
+    let refusals = grant_at_once(&server, "", 1025).await;
+
+    assert!(refusals[0].message().ends_with("--quota-backend-bytes=1048576"), "{}", refusals[0]);
+    server.kv().await.put(put_request("a/1", "1")).await.unwrap();
+}
+
 #[tokio::test]
 async fn a_proxy_that_points_at_itself_closes_the_connection() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

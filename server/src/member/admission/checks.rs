@@ -3,10 +3,9 @@
 use folkmoot_core::codec::kv::{decode_put, decode_txn};
 use folkmoot_core::command::{Command, Kind};
 use folkmoot_core::error::Error;
-use parking_lot::Mutex;
 
 use crate::auth::managed::count_without_subjects;
-use crate::limits::{Limit, Owner, Shares, exceeded, limited};
+use crate::limits::{Limit, exceeded, limited};
 use crate::member::NodeHandle;
 use crate::wire::CallError;
 
@@ -26,12 +25,11 @@ pub(super) fn check_sizes(node: &NodeHandle, command: &Command) -> Result<(), Ca
     Ok(())
 }
 
-/// Rejects a new lease, user or role if the store has too many. The check cannot run at apply time, because members
+/// Rejects a new user or role if the store has too many. The check cannot run at apply time, because members
 /// may have different limits and would diverge. Concurrent requests can therefore all pass the check and together
 /// exceed the limit.
-pub(super) fn check_count(node: &NodeHandle, leases: &Mutex<Shares>, kind: Kind) -> Result<(), CallError> {
+pub(super) fn check_count(node: &NodeHandle, kind: Kind) -> Result<(), CallError> {
     let (limit, count, max) = match kind {
-        Kind::LeaseGrant => (Limit::Leases, node.status().counts().leases, node.limits().leases),
         Kind::UserAdd => {
             (Limit::Users, count_without_subjects(&node.authenticator().load()), node.limits().users)
         }
@@ -39,11 +37,7 @@ pub(super) fn check_count(node: &NodeHandle, leases: &Mutex<Shares>, kind: Kind)
         _ => return Ok(()),
     };
 
-    let has_room = match kind {
-        Kind::LeaseGrant => leases.lock().take(&Owner::current(), count, max),
-        _ => count < max,
-    };
-    if has_room { Ok(()) } else { Err(exceeded(limit, max)) }
+    if count < max { Ok(()) } else { Err(exceeded(limit, max)) }
 }
 
 /// Rejects new keys and leases while memory is low.

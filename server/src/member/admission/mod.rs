@@ -2,7 +2,8 @@
 //!
 //! | step | module | a write waits or is refused when |
 //! |---|---|---|
-//! | hard limits | [`checks`] | it's too large or anonymous, or the store has too many leases, users or roles |
+//! | hard limits | [`checks`] | it's too large or anonymous, or the store has too many users or roles |
+//! | leases | [`leases`] | it grants a lease, and its tenant has used up its share |
 //! | fair queuing | [`fair_queuing`] | the write window is full |
 //! | backpressure | [`backpressure`] | the watch hub or the engine is behind |
 //! | rate limiting | [`rate_limiting`] | history fills the store faster than it's reclaimed |
@@ -14,6 +15,7 @@
 mod backpressure;
 mod checks;
 mod fair_queuing;
+mod leases;
 mod prefix_quotas;
 mod rate_limiting;
 
@@ -22,16 +24,17 @@ use std::time::Instant;
 use folkmoot_core::auth::Caller;
 use folkmoot_core::command::{Command, Kind};
 use folkmoot_core::error::Error;
-use parking_lot::Mutex;
 
 use self::backpressure::Backpressure;
 use self::fair_queuing::WriteQueue;
+pub use self::leases::LeaseLimit;
+use self::leases::{LeaseShares, PendingGrant};
 pub(super) use self::prefix_quotas::{has_quotas, reserve};
 use self::rate_limiting::Delay;
 pub use self::rate_limiting::Space;
 use super::NodeHandle;
 use crate::config::Settings;
-use crate::limits::{Limit, Owner, QueuePermit, Shares, limited};
+use crate::limits::{Limit, QueuePermit, limited};
 use crate::wire::CallError;
 
 /// Largest cost of a small write, such as that of a lock or a registration.
@@ -49,13 +52,18 @@ pub(super) struct Write<'a> {
     pub arrived: Instant,
 }
 
+/// What an admitted write holds until it's applied.
+pub(super) struct WritePermit {
+    _window: QueuePermit,
+    _grant: Option<PendingGrant>,
+}
+
 /// The state of a member's admission control.
 pub struct Admission {
     queue: WriteQueue,
     backpressure: Backpressure,
     space: Option<Space>,
-    /// Shares of `--max-leases`.
-    leases: Mutex<Shares>,
+    leases: LeaseShares,
 }
 
 impl Admission {
@@ -65,7 +73,7 @@ impl Admission {
             queue: WriteQueue::new(&settings.config),
             backpressure: Backpressure::new(backlog_bytes_max, settings.config.limits.pending_proposals),
             space: Space::new(settings, was_full),
-            leases: Mutex::default(),
+            leases: LeaseShares::default(),
         }
     }
 
@@ -85,7 +93,7 @@ impl Admission {
         &self,
         node: &NodeHandle,
         write: &Write<'_>,
-    ) -> Result<Option<QueuePermit>, CallError> {
+    ) -> Result<Option<WritePermit>, CallError> {
         let Write { caller, command, .. } = *write;
         if *caller == Caller::Member {
             return Ok(None);
@@ -97,16 +105,17 @@ impl Admission {
             node.read_index().await?;
             node.authenticator().check_user(caller)?;
         }
-        checks::check_count(node, &self.leases, command.kind)?;
+        checks::check_count(node, command.kind)?;
+        let grant = if command.kind == Kind::LeaseGrant { Some(self.leases.take(node)?) } else { None };
 
         let permit = self.wait(node, write).await?;
         checks::check_memory(node, command)?;
-        Ok(Some(permit))
+        Ok(Some(WritePermit { _window: permit, _grant: grant }))
     }
 
     /// Gives back the share of `--max-leases` that the current caller took with a grant.
     pub(super) fn release_lease(&self) {
-        self.leases.lock().release(&Owner::current());
+        self.leases.release();
     }
 
     /// Waits until the fair queue, backpressure and the rate limit all let a write pass.

@@ -90,8 +90,9 @@ impl NodeHandle {
         };
 
         let is_small = cost_bytes <= SMALL_COMMAND_BYTES && !work.needs_allowance;
-        // A small command without an audit record or a quota leaves nothing to finish after a cancellation.
-        if !is_audited && is_small && !admission::has_quotas(self) {
+        let reserves_room = command.kind == Kind::LeaseGrant || admission::has_quotas(self);
+        // A small command without an audit record or a reservation leaves nothing to finish after a cancellation.
+        if !is_audited && is_small && !reserves_room {
             return self.replicate(caller, command, arrived).await;
         }
 

@@ -298,7 +298,7 @@ settings! {
             differs "not in etcd" => |config, text| number_into(&mut config.limits.watches_per_connection, text);
         "watch-buffer-bytes" "BYTES" "262144" "Unsent events of one watch stream, above which it later catches up from the history"
             differs "not in etcd" => |config, text| number_into(&mut config.limits.watch_buffer_bytes, text);
-        "max-leases" "N" "2000000" "Maximum number of leases"
+        "max-leases" "N" "2000000" "Maximum number of leases; a small memory limit or quota lowers it"
             differs "not in etcd" => |config, text| number_into(&mut config.limits.leases, text);
         "max-users" "N" "10000" "Maximum number of users"
             differs "not in etcd" => |config, text| number_into(&mut config.limits.users, text);
