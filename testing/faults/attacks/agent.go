@@ -56,7 +56,7 @@ type agentOptions struct {
 }
 
 // startAgent starts an agent with two healthy services, and adds well-behaved clients for each listener.
-func (s *stage) startAgent(ctx context.Context, options agentOptions) (agentAddresses, error) {
+func (s *stage) startAgent(ctx context.Context, options agentOptions, flags ...string) (agentAddresses, error) {
 	free := s.takeAddresses(3)
 	a := agentAddresses{DNS: free[0], HTTP: free[1], XDS: free[2]}
 	words := []string{
@@ -66,6 +66,7 @@ func (s *stage) startAgent(ctx context.Context, options agentOptions) (agentAddr
 		"--data-dir", filepath.Join(s.dir, "agent"), "--kv-prefix", agentKeysPrefix,
 		"--advertise-address", "10.0.0.1", "--ttl", fmt.Sprint(3 * int(s.deadline().Seconds())),
 	}
+	words = append(words, flags...)
 	if options.tokens {
 		path, err := s.writeFile("tokens", neighbourToken+" read register:*\n"+tenantToken+" read register:shop\n")
 		if err != nil {

@@ -222,7 +222,7 @@ func fetch(ctx context.Context, method, target, body string) (string, error) {
 	defer response.Body.Close()
 	text, err := io.ReadAll(response.Body)
 	if response.StatusCode != http.StatusOK {
-		return "", fmt.Errorf("%s: %.200s", response.Status, text)
+		return "", fmt.Errorf("%s: %.200s", response.Status, strings.TrimSpace(string(text)))
 	}
 	return string(text), err
 }

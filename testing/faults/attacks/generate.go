@@ -32,6 +32,7 @@ var families = map[string]func(uint64, int) plan{
 	"content":   func(number uint64, _ int) plan { return newContent(number) },
 	"listeners": func(number uint64, _ int) plan { return newListeners(number) },
 	"evidence":  func(number uint64, _ int) plan { return newEvidence(number) },
+	"teams":     func(number uint64, _ int) plan { return newTeams(number) },
 }
 
 // A seed names a plan. It includes the family, so that a new family does not change the meaning of recorded seeds.

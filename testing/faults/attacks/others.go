@@ -56,15 +56,7 @@ func connectUntil(ctx context.Context, endpoint string) *clientv3.Client {
 // connectAs is like connectUntil, for a user whose password equals its name.
 func connectAs(ctx context.Context, endpoint, user string) *clientv3.Client {
 	for attempt := 1; ; attempt++ {
-		client, err := clientv3.New(clientv3.Config{
-			Context:            ctx,
-			Username:           user,
-			Password:           user,
-			Endpoints:          []string{endpoint},
-			DialTimeout:        10 * time.Second,
-			MaxCallRecvMsgSize: 1<<31 - 1,
-			Logger:             zap.NewNop(),
-		})
+		client, err := logIn(ctx, endpoint, user, user)
 		if err == nil {
 			return client
 		}
@@ -72,6 +64,19 @@ func connectAs(ctx context.Context, endpoint, user string) *clientv3.Client {
 			panic(err)
 		}
 	}
+}
+
+// logIn makes one attempt to connect.
+func logIn(ctx context.Context, endpoint, user, password string) (*clientv3.Client, error) {
+	return clientv3.New(clientv3.Config{
+		Context:            ctx,
+		Username:           user,
+		Password:           password,
+		Endpoints:          []string{endpoint},
+		DialTimeout:        10 * time.Second,
+		MaxCallRecvMsgSize: 1<<31 - 1,
+		Logger:             zap.NewNop(),
+	})
 }
 
 func watchOthers(ctx context.Context, endpoint string, p patience) *others {

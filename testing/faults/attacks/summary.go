@@ -24,6 +24,7 @@ const (
 	// Another client waited beyond the deadline, or its call failed.
 	unserved
 	evidenceForged
+	resourceTaken
 	// The plan could not run, so the seed proves nothing.
 	notJudged
 	harms
@@ -137,6 +138,7 @@ func (s *summary) print() bool {
 		"seeds in which other clients waited more than %v (goal: %d %%); %d above %v or with a failed call; longest %v",
 		s.wait, slowPercentMax, s.seedsWith[unserved], s.deadline(), s.longestWait))
 	none(s.findings[evidenceForged], "reports, authors or audit lines that a tenant forged or removed")
+	none(s.findings[resourceTaken], "shared resources that one team took from another")
 	if s.seedsWith[notJudged] > 0 {
 		none(s.seedsWith[notJudged], "seeds that could not run")
 	}
