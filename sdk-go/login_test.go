@@ -11,6 +11,8 @@ import (
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/folkmoot/folkmoot/sdk-go/internal/store"
 )
 
 // loginTest has a client of the user "app", which may use the prefix "e/". Authentication is still off.
@@ -50,6 +52,29 @@ func (l *loginTest) succeeds(_ any, err error) {
 
 func (l *loginTest) grant(prefix string, access clientv3.PermissionType) {
 	l.succeeds(l.root.RoleGrantPermission(l.ctx, "app", prefix, clientv3.GetPrefixRangeEnd(prefix), access))
+}
+
+func TestS17_ALeaseBelongsToItsClient(t *testing.T) {
+	l := newLoginTest(t)
+	l.succeeds(l.root.UserAdd(l.ctx, "other", "old"))
+	l.succeeds(l.root.UserGrantRole(l.ctx, "other", "app"))
+	// This lease is older than authentication, so only the client's secret identifies its owner.
+	lease, _, err := store.Of(l.Client).Grant(l.ctx, time.Hour)
+	l.expect(err, nil)
+	l.succeeds(l.root.AuthEnable(l.ctx))
+	other, err := Connect(l.ctx, WithEndpoints(l.member.Endpoint()), WithPasswordFile("other", l.file),
+		WithRequestTimeout(recipePatience))
+	l.expect(err, nil)
+	defer func() { _ = other.Close() }()
+
+	put := clientv3.OpPut("e/key", "", clientv3.WithLease(lease))
+	_, err = other.KV().Do(l.ctx, put)
+	l.expect(err, ErrPermissionDenied)
+	_, err = store.Of(other).Revoke(l.ctx, lease)
+	l.expect(err, ErrPermissionDenied)
+
+	l.apply(put)
+	l.succeeds(store.Of(l.Client).Revoke(l.ctx, lease))
 }
 
 func TestC17_RecipesOutlastALatePasswordFile(t *testing.T) {

@@ -1,7 +1,7 @@
 //! Format of log entries: a versioned header followed by one or more commands.
 //!
 //! An entry's payload is `version u8 (1) | origin member u64 le | origin generation u64 le | commands…`, and a command
-//! is `[allowance] | kind u8 | [caller] | [address] | request uv | length uv | body`. `uv` is an unsigned varint, and `le` means little-endian.
+//! is `[allowance] | [client] | kind u8 | [caller] | [address] | request uv | length uv | body`. `uv` is an unsigned varint, and `le` means little-endian.
 //! The origin is the member that accepted the requests, and `generation` increases each time its process starts. The
 //! body of a client request is its wire message in the etcd API, unchanged; [`crate::codec`] decodes it. `origin` and
 //! `request` let that member route each response to its client; they never influence what is applied.
@@ -13,7 +13,8 @@
 //! The second highest bit is set if the client's `address` is present, encoded as in [`crate::stamp`]. The leader
 //! appends its time (be48, milliseconds since 1970) to the payload, and marks that with version 2.
 //!
-//! The `allowance` is the byte 63, followed by [`Command::allowance_bytes`] as a `uv`.
+//! The `allowance` is the byte 63, followed by [`Command::allowance_bytes`] as a `uv`. The `client` is the byte 62,
+//! followed by the caller's [`Identity::client`] as a `u64 le`.
 //!
 //! [`crate::format`] has the rules for changing this format.
 //!
@@ -28,7 +29,7 @@ use crate::auth::{Caller, Identity};
 use crate::error::Fatal;
 use crate::limits;
 use crate::stamp::{TIME_BYTES, get_address, put_address};
-use crate::types::MemberId;
+use crate::types::{ClientId, MemberId};
 use crate::varint::{get_bytes, get_uv, put_bytes, put_uv};
 
 /// Version of the layout of entries.
@@ -42,6 +43,8 @@ const HAS_CALLER: u8 = 0x80;
 const HAS_ADDRESS: u8 = 0x40;
 /// First byte of a command that has an allowance. No kind has this number.
 const ALLOWANCE: u8 = 63;
+/// First byte of a client id. No kind has this number.
+const CLIENT: u8 = 62;
 
 /// Command kinds. The numbers are stored on disk: never reuse one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -55,7 +58,7 @@ pub enum Kind {
     Txn = 3,
     /// `etcdserverpb.CompactionRequest`
     Compact = 4,
-    /// `etcdserverpb.LeaseGrantRequest` with the lease id already assigned
+    /// `etcdserverpb.LeaseGrantRequest` with the lease id already assigned, and the owning client in field 100
     LeaseGrant = 5,
     /// `etcdserverpb.LeaseRevokeRequest`
     LeaseRevoke = 6,
@@ -225,6 +228,10 @@ impl EntryBuilder {
             Caller::Anonymous => self.buf.put_u8(kind),
             Caller::Member => self.buf.put_slice(&[kind | HAS_CALLER, 0]),
             Caller::User(identity) => {
+                if let Some(client) = identity.client {
+                    self.buf.put_u8(CLIENT);
+                    self.buf.put_u64_le(client.get());
+                }
                 self.buf.put_u8(kind | HAS_CALLER);
                 // Never write revision 0: it encodes `Caller::Member`, which has all permissions.
                 put_uv(&mut self.buf, identity.revision.max(1));
@@ -321,6 +328,10 @@ impl Entry {
                 ALLOWANCE => Some(get_allowance(&mut rest).ok_or_else(|| short("allowance"))?),
                 _ => None,
             };
+            let client = match rest.first() {
+                Some(&CLIENT) => Some(get_client(&mut rest).ok_or_else(|| short("client"))?),
+                _ => None,
+            };
             let first = rest.try_get_u8().map_err(|_| short("kind"))?;
             let number = first & !(HAS_CALLER | HAS_ADDRESS);
             let kind = Kind::from_number(number).ok_or_else(|| {
@@ -330,7 +341,7 @@ impl Entry {
             })?;
             let caller = match first & HAS_CALLER {
                 0 => Caller::Anonymous,
-                _ => get_caller(&mut rest).ok_or_else(|| short("caller"))?,
+                _ => get_caller(&mut rest, client).ok_or_else(|| short("caller"))?,
             };
             let address = match first & HAS_ADDRESS {
                 0 => None,
@@ -350,12 +361,17 @@ fn get_allowance(buf: &mut Bytes) -> Option<usize> {
     usize::try_from(bytes).ok()
 }
 
-fn get_caller(buf: &mut Bytes) -> Option<Caller> {
+fn get_client(buf: &mut Bytes) -> Option<ClientId> {
+    buf.advance(size_of_val(&CLIENT));
+    ClientId::from_wire(buf.try_get_u64_le().ok()?)
+}
+
+fn get_caller(buf: &mut Bytes, client: Option<ClientId>) -> Option<Caller> {
     match get_uv(buf)? {
         0 => Some(Caller::Member),
         revision => {
             let name = get_bytes(buf)?;
-            Some(Caller::User(Identity { name: std::str::from_utf8(&name).ok()?.into(), revision }))
+            Some(Caller::User(Identity { name: std::str::from_utf8(&name).ok()?.into(), revision, client }))
         }
     }
 }
@@ -388,8 +404,9 @@ mod tests {
     }
 
     fn any_caller() -> impl Strategy<Value = Caller> {
-        let user = (".{0,9}", 1..u64::MAX)
-            .prop_map(|(name, revision)| Caller::User(Identity { name: name.as_str().into(), revision }));
+        let user = (".{0,9}", 1..u64::MAX, 0..3u64).prop_map(|(name, revision, client)| {
+            Caller::User(Identity { name: name.into(), revision, client: ClientId::from_wire(client) })
+        });
         prop_oneof![Just(Caller::Anonymous), Just(Caller::Member), user]
     }
 
@@ -434,7 +451,7 @@ mod tests {
 
     #[test]
     fn an_entry_cut_short_is_refused() {
-        let caller = Caller::User(Identity { name: "ann".into(), revision: 300 });
+        let caller = Caller::User(Identity::new("ann", 300));
         for caller in [Caller::Anonymous, Caller::Member, caller] {
             let whole = entry(&[(1, Command::new(Kind::Put, "abc").by(caller))]);
             for length in 0..whole.len() {
@@ -448,7 +465,7 @@ mod tests {
     fn a_command_has_fixed_bytes_for_each_kind_of_caller() {
         let written = entry(&[(300, Command::new(Kind::Txn, "abc"))]);
         assert_eq!(written[17..], *b"\x03\xac\x02\x03abc");
-        let identity = Identity { name: "ann".into(), revision: 5 };
+        let identity = Identity::new("ann", 5);
         let written = entry(&[(300, Command::new(Kind::Txn, "abc").by(Caller::User(identity)))]);
         assert_eq!(written[17..], *b"\x83\x05\x03ann\xac\x02\x03abc");
         let written = entry(&[(300, Command::new(Kind::Txn, "abc").by(Caller::Member))]);
@@ -457,7 +474,7 @@ mod tests {
 
     #[test]
     fn a_user_caller_is_never_encoded_as_a_member_caller() {
-        let caller = |revision| Caller::User(Identity { name: "ann".into(), revision });
+        let caller = |revision| Caller::User(Identity::new("ann", revision));
         let read = Entry::decode(entry(&[(1, Command::new(Kind::Put, "").by(caller(0)))]).into()).unwrap();
         assert_eq!(read.commands[0].1.caller, caller(1));
     }

@@ -147,6 +147,8 @@ errors! {
     PermissionNotGiven = InvalidArgument, "etcdserver: permission not given";
     /// The user lacks a permission that the request needs.
     PermissionDenied = PermissionDenied, "etcdserver: permission denied";
+    /// The request attaches a key to, or revokes, a lease with another owner. Not in etcd.
+    LeaseNotOwned = PermissionDenied, "etcdserver: permission denied, the lease belongs to another user's client; use a lease of your own";
     /// The role to revoke was not granted to the user.
     RoleNotGranted = FailedPrecondition, "etcdserver: role is not granted to the user";
     /// The role has no permission with exactly the range being revoked.

@@ -3,6 +3,7 @@
 //! Keys and values are [`bytes::Bytes`]: arbitrary byte strings, ordered bytewise.
 
 use std::fmt;
+use std::num::NonZeroU64;
 
 use bytes::Bytes;
 
@@ -34,6 +35,23 @@ id_u64! {
 id_u64! {
     /// Id of a cluster, fixed when the cluster is first started.
     ClusterId
+}
+
+/// Id of one client of an SDK: a hash of the secret that it sends with its requests. Unlike its user, this stays the
+/// same when its credentials change. No response contains it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct ClientId(NonZeroU64);
+
+impl ClientId {
+    /// Converts a stored field; 0 becomes `None`.
+    pub fn from_wire(id: u64) -> Option<Self> {
+        NonZeroU64::new(id).map(Self)
+    }
+
+    /// Returns the id as it is stored; never 0.
+    pub fn get(self) -> u64 {
+        self.0.get()
+    }
 }
 
 /// A Raft term.

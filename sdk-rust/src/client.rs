@@ -103,6 +103,12 @@ impl Client {
         Self { view_limit: Some(bytes), ..self.clone() }
     }
 
+    /// Returns the secret by which this client owns its leases (S-17).
+    #[doc(hidden)]
+    pub fn secret(&self) -> u128 {
+        self.state.load().connections.options.client_secret
+    }
+
     /// Returns the id of the cluster, or 0 before a member has answered.
     pub fn cluster_id(&self) -> u64 {
         self.state.load().connections.seen.cluster_id()
@@ -385,7 +391,14 @@ impl ClientBuilder {
     /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if there is no endpoint, or if an endpoint, a TLS file
     /// or the interval of [`auto_sync`](Self::auto_sync) is invalid.
     pub fn connect_lazy(self) -> Result<Client> {
+        self.connect_lazy_with_secret(rand::random())
+    }
+
+    /// Like [`connect_lazy`](Self::connect_lazy), but also owns the leases of the client with this [`Client::secret`].
+    #[doc(hidden)]
+    pub fn connect_lazy_with_secret(self, secret: u128) -> Result<Client> {
         let Self { endpoints, namespace, mut options, reads_environment } = self;
+        options.client_secret = secret;
         if reads_environment && options.tls.is_none() {
             options.tls = environment::tls(environment::variable)?;
         }

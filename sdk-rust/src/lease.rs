@@ -13,7 +13,7 @@ use crate::lease_keeper::calls::{keep_alive_once, revoke, send_revoke, stub};
 use crate::messages::Messages;
 use crate::runtime;
 use crate::transport::status::{self, Fault};
-use crate::transport::{CallOptions, Connections, RENEWALS_MAX};
+use crate::transport::{CallOptions, ClientSecret, Connections, RENEWALS_MAX};
 
 /// The first attempt of a single keepalive gets this part of the request timeout.
 const FIRST_ATTEMPT_DIVISOR: u32 = 8;
@@ -53,9 +53,13 @@ fn from_seconds(seconds: i64) -> Duration {
 async fn send_grant(
     connections: &Connections,
     message: pb::LeaseGrantRequest,
+    is_owned: bool,
 ) -> Result<(pb::LeaseGrantResponse, BootInstant)> {
     let sent = parking_lot::Mutex::new(BootInstant::now());
-    let rpc = |channel, request| {
+    let rpc = |channel, mut request: tonic::Request<_>| {
+        if !is_owned {
+            ClientSecret::remove_from(request.metadata_mut().as_mut());
+        }
         *sent.lock() = BootInstant::now();
         async move { stub(channel).lease_grant(request).await }
     };
@@ -74,7 +78,9 @@ pub(crate) async fn grant(connections: &Connections, ttl: Duration, id: i64) -> 
     let seconds =
         i64::try_from(rounded_up).map_err(|_| Error::invalid(format!("lease TTL too large ttl={ttl:?}")))?;
 
-    let (response, sent) = send_grant(connections, pb::LeaseGrantRequest { ttl: seconds, id }).await?;
+    let is_owned = true;
+    let (response, sent) =
+        send_grant(connections, pb::LeaseGrantRequest { ttl: seconds, id }, is_owned).await?;
     if !response.error.is_empty() {
         return Err(Error::internal(response.error));
     }
@@ -132,7 +138,8 @@ async fn keep_alive_at_any(connections: &Connections, id: i64) -> Result<pb::Lea
 impl Client {
     /// Grants a lease that expires after `ttl` unless it is renewed.
     ///
-    /// The TTL is rounded up to whole seconds. A [session](Client::session) renews its lease automatically.
+    /// The TTL is rounded up to whole seconds. A [session](Client::session) renews its lease automatically. On
+    /// Folkmoot, only this client, its user and `root` may attach keys to the lease or revoke it (S-17).
     ///
     /// # Cancel safety
     /// If the future is dropped, a lease may remain until it expires.
@@ -208,9 +215,10 @@ impl Client {
 }
 
 impl Messages {
-    /// See [`Client::lease_grant`].
+    /// See [`Client::lease_grant`]. As with etcd's clients, this lease has no owner.
     pub async fn lease_grant(&self, message: pb::LeaseGrantRequest) -> Result<pb::LeaseGrantResponse> {
-        Ok(send_grant(&*self.connections()?, message).await?.0)
+        let is_owned = false;
+        Ok(send_grant(&*self.connections()?, message, is_owned).await?.0)
     }
 
     /// See [`Client::lease_revoke`]. Unlike that method, this one fails if the lease does not exist.

@@ -8,7 +8,7 @@ use super::meta::Applied;
 use super::observer::ApplyObserver;
 use crate::auth::{self, Auth, AuthReader, Call, Caller, Identity};
 use crate::cluster::{self, Alarm, Alarms, Members};
-use crate::codec::{self, cluster::AlarmAction};
+use crate::codec::{self, cluster::AlarmAction, lease::Grant};
 use crate::command::{Command, Entry, Kind};
 use crate::env::{Engine, Family, RowChange, WriteBatch};
 use crate::error::{Error, Failure, Fatal};
@@ -20,7 +20,7 @@ use crate::mvcc::{self, Rows, Store};
 use crate::raft::{CommittedEntry, ConfState, MembershipChange, membership_payload};
 use crate::reply::Reply;
 use crate::stamp::Stamp;
-use crate::types::{LeaseId, LogIndex, MemberId, Term};
+use crate::types::{ClientId, LeaseId, LogIndex, MemberId, Term};
 
 /// A consequence of an applied entry that the node must act on, in order.
 #[derive(Debug)]
@@ -386,9 +386,9 @@ impl Machine {
                 Ok(Reply::Compact { revision: self.store.revision() })
             }
             Kind::LeaseGrant => {
-                let (id, ttl) = codec::lease::decode_grant(body)?;
+                let grant = codec::lease::decode_grant(body)?;
                 self.admit(kind, true, &caller, &Call::LeaseGrant)?;
-                self.grant(id, ttl, index, effects)
+                self.grant(grant, &caller, index, effects)
             }
             Kind::LeaseRevoke => {
                 let id = codec::lease::decode_revoke(body)?;
@@ -489,8 +489,8 @@ impl Machine {
 
     fn grant(
         &mut self,
-        id: i64,
-        ttl: i64,
+        Grant { id, ttl, client }: Grant,
+        caller: &Caller,
         index: LogIndex,
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, Failure> {
@@ -500,6 +500,11 @@ impl Machine {
         // it. Only a minimum of 1 second is enforced here.
         let ttl = self.leases.grant(id, ttl, 1)?;
         self.leases.set_grant_index(id, index);
+        if let Some(client) = ClientId::from_wire(client) {
+            let owner = self.lease_owner(client, caller);
+            self.leases.set_owner(id, owner);
+        }
+
         self.write_lease(id);
         effects.push(Effect::LeaseGranted(id));
         Ok(Reply::LeaseGrant { id, ttl, revision: self.store.revision() })

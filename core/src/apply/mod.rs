@@ -10,6 +10,7 @@
 //!   this member is a [`crate::error::Fatal`].
 
 mod gate;
+mod lease_owners;
 mod machine;
 mod membership;
 pub mod meta;

@@ -24,14 +24,15 @@ impl Machine {
     /// Checks whether a caller may make a call in the current state. Costs nothing while authentication is disabled.
     ///
     /// # Errors
-    /// As [`Auth::check`].
+    /// As [`Auth::check`], and `LeaseNotOwned`.
     pub fn permits(&self, caller: &Caller, call: &Call<'_>) -> Result<(), Error> {
         if !self.auth.is_enabled() {
             return Ok(());
         }
         self.auth.check_with_leases(caller, call, &|id, from| {
             self.leases().get(id).and_then(|lease| lease.keys().first_from(from)).cloned()
-        })
+        })?;
+        self.check_lease_owners(caller, call)
     }
 
     /// Checks the alarms, then the caller's permissions, as in etcd. `costs_space` is true if the command may grow the
@@ -70,7 +71,7 @@ impl Machine {
         if !self.auth.is_valid_login(&login.user, login.checked_at) {
             return Err(Error::AuthOldRevision);
         }
-        let identity = Identity { name: login.user.into(), revision: self.auth.revision() };
+        let identity = Identity::new(login.user, self.auth.revision());
         effects.push(Effect::LoggedIn { token_hash: login.token_hash, identity });
         Ok(Reply::Auth { revision: self.store.revision() })
     }

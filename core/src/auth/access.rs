@@ -277,7 +277,7 @@ mod tests {
     }
 
     fn by(auth: &Auth, name: &str) -> Caller {
-        Caller::User(Identity { name: name.into(), revision: auth.revision() })
+        Caller::User(Identity::new(name, auth.revision()))
     }
 
     fn put(text: &'static str) -> PutRequest {

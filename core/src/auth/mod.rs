@@ -32,6 +32,8 @@ mod state;
 
 use std::sync::Arc;
 
+use crate::types::ClientId;
+
 pub use access::{Call, LeaseKeyFrom};
 pub use change::Change;
 pub use etcd::EtcdAuth;
@@ -60,4 +62,13 @@ pub struct Identity {
     pub name: Arc<str>,
     /// Auth revision at the time of the login. With a client certificate, this is the current auth revision. Never 0.
     pub revision: u64,
+    /// The client that sent the request, if the request had a client secret. It can own leases.
+    pub client: Option<ClientId>,
+}
+
+impl Identity {
+    /// Creates the identity of a login, without a client.
+    pub fn new(name: impl Into<Arc<str>>, revision: u64) -> Self {
+        Self { name: name.into(), revision, client: None }
+    }
 }

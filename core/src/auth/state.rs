@@ -134,6 +134,11 @@ impl Default for Auth {
 }
 
 impl Auth {
+    /// Returns the name of an existing user, without copying its text.
+    pub(crate) fn shared_name(&self, name: &str) -> Option<Arc<str>> {
+        self.accounts.get_key_value(name).map(|(name, _)| Arc::clone(name))
+    }
+
     /// Returns whether permissions are checked.
     pub fn is_enabled(&self) -> bool {
         self.enabled

@@ -12,16 +12,36 @@ fn unreadable(what: &str) -> Fatal {
     Fatal::Entry(format!("{what} command cannot be decoded"))
 }
 
-/// Returns the command that grants a lease for `ttl` seconds.
-pub fn grant(id: i64, ttl: i64) -> Command {
-    let body = pb::LeaseGrantRequest { ttl, id }.encode_to_vec();
-    Command::new(Kind::LeaseGrant, body)
+/// The body of a grant: `etcdserverpb.LeaseGrantRequest` with one more field.
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+pub struct Grant {
+    /// Time to live, in seconds.
+    #[prost(int64, tag = "1")]
+    pub ttl: i64,
+    /// Id of the lease; 0 if not set.
+    #[prost(int64, tag = "2")]
+    pub id: i64,
+    /// The [`ClientId`](crate::types::ClientId) of the owner; 0 for none. The command's caller can't supply it, because
+    /// there is none while authentication is disabled.
+    #[prost(fixed64, tag = "100")]
+    pub client: u64,
 }
 
-/// Decodes a grant: the lease id (0 if not set) and the time to live in seconds.
-pub fn decode_grant(body: Bytes) -> Result<(i64, i64), Fatal> {
-    let request = pb::LeaseGrantRequest::decode(body).map_err(|_| unreadable("lease grant"))?;
-    Ok((request.id, request.ttl))
+impl Grant {
+    /// Returns the command for this grant.
+    pub fn command(self) -> Command {
+        Command::new(Kind::LeaseGrant, self.encode_to_vec())
+    }
+}
+
+/// Returns the command that grants a lease without an owner for `ttl` seconds.
+pub fn grant(id: i64, ttl: i64) -> Command {
+    Grant { ttl, id, client: 0 }.command()
+}
+
+/// Decodes a grant.
+pub fn decode_grant(body: Bytes) -> Result<Grant, Fatal> {
+    Grant::decode(body).map_err(|_| unreadable("lease grant"))
 }
 
 /// Returns the command with which a client revokes a lease.

@@ -4,18 +4,28 @@
 //! at most one lease ([`crate::apply`] detaches it before it attaches it elsewhere). The state is the same on every
 //! member and does not depend on the clock.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Bound, ControlFlow};
+use std::sync::Arc;
 
 use bytes::Bytes;
 
 use crate::env::{Engine, Family, for_each_row};
 use crate::error::{Error, Fatal};
 use crate::limits::LEASE_TTL_MAX;
-use crate::types::{LeaseId, LogIndex};
+use crate::types::{ClientId, LeaseId, LogIndex};
 
 use super::keys::LeaseKeys;
 use super::rows;
+
+/// Who granted a lease. Both the client and the user may attach keys to it and revoke it.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct LeaseOwner {
+    /// The client, whichever user it logs in as later.
+    pub client: ClientId,
+    /// The client's user at the time of the grant; `None` if authentication was disabled.
+    pub user: Option<Arc<str>>,
+}
 
 /// Replicated state of one lease.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -26,13 +36,15 @@ pub struct Lease {
     pub remaining_ttl: i64,
     /// Log index of the grant. Distinguishes a lease from an earlier one with the same id.
     pub grant_index: LogIndex,
+    /// `None` if the grant had no client secret, as with etcd's clients.
+    pub owner: Option<Box<LeaseOwner>>,
     keys: LeaseKeys,
 }
 
 impl Lease {
-    /// Creates a lease without keys.
+    /// Creates a lease without keys or an owner.
     pub fn new(granted_ttl: i64, remaining_ttl: i64, grant_index: LogIndex) -> Self {
-        Self { granted_ttl, remaining_ttl, grant_index, keys: LeaseKeys::default() }
+        Self { granted_ttl, remaining_ttl, grant_index, owner: None, keys: LeaseKeys::default() }
     }
 
     /// Returns the attached keys, which are deleted when the lease ends.
@@ -67,8 +79,14 @@ impl Leases {
     pub fn load(engine: &dyn Engine) -> Result<Self, Fatal> {
         let mut leases = Self::default();
         let mut failure = None;
+        let mut names: BTreeSet<Arc<str>> = BTreeSet::new();
         for_each_row(engine, Family::Lease, |key, value| match rows::decode(key, value) {
-            Ok((id, lease)) => {
+            Ok((id, mut lease)) => {
+                // A user's leases share one copy of its name, as they did before the restart.
+                if let Some(user) = lease.owner.as_mut().and_then(|owner| owner.user.as_mut()) {
+                    *user = Arc::clone(names.get(user).unwrap_or(user));
+                    names.insert(Arc::clone(user));
+                }
                 leases.by_id.insert(id, lease);
                 ControlFlow::Continue(())
             }
@@ -100,6 +118,13 @@ impl Leases {
     pub fn set_grant_index(&mut self, id: LeaseId, index: LogIndex) {
         if let Some(lease) = self.by_id.get_mut(&id) {
             lease.grant_index = index;
+        }
+    }
+
+    /// Sets the owner of a lease, if the lease exists.
+    pub fn set_owner(&mut self, id: LeaseId, owner: LeaseOwner) {
+        if let Some(lease) = self.by_id.get_mut(&id) {
+            lease.owner = Some(Box::new(owner));
         }
     }
 

@@ -20,7 +20,7 @@ use std::time::Duration;
 
 pub use deadlines::{CHECKPOINT_INTERVAL, CHECKPOINTS_PER_ENTRY_MAX, Deadlines, RenewOutcome};
 pub use keys::LeaseKeys;
-pub use leases::{Lease, Leases};
+pub use leases::{Lease, LeaseOwner, Leases};
 pub use wheel::SLOT_TIME;
 
 /// Returns the minimum time to live in seconds: one and a half election timeouts, rounded up, as in etcd. A lease of

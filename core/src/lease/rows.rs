@@ -3,15 +3,17 @@
 //! The row key is the lease id as a big-endian i64. The value is three unsigned varints: the TTL in seconds, the
 //! seconds left at the last checkpoint (0 if there is none), and the log index of the grant. The keys of a lease are
 //! not stored here: the record of each key contains its lease id.
+//!
+//! If the lease has an owner, the client id follows as a little-endian u64, and the rest is the user's name, if any.
 
-use bytes::Buf;
+use bytes::{Buf, BufMut};
 
 use crate::error::Fatal;
 use crate::limits::LEASE_TTL_MAX;
-use crate::types::{LeaseId, LogIndex};
+use crate::types::{ClientId, LeaseId, LogIndex};
 use crate::varint::{get_uv, put_uv};
 
-use super::Lease;
+use super::{Lease, LeaseOwner};
 
 /// Returns the row key of a lease.
 pub fn key(id: LeaseId) -> [u8; 8] {
@@ -24,6 +26,10 @@ pub fn encode(lease: &Lease) -> Vec<u8> {
     put_uv(&mut value, lease.granted_ttl.unsigned_abs());
     put_uv(&mut value, lease.remaining_ttl.unsigned_abs());
     put_uv(&mut value, lease.grant_index.0);
+    if let Some(owner) = &lease.owner {
+        value.put_u64_le(owner.client.get());
+        value.put_slice(owner.user.as_deref().unwrap_or_default().as_bytes());
+    }
     value
 }
 
@@ -53,10 +59,22 @@ pub fn decode(key: &[u8], value: &[u8]) -> Result<(LeaseId, Lease), Fatal> {
     let granted_ttl = seconds()?;
     let remaining_ttl = seconds()?;
     let grant_index = LogIndex(get_uv(&mut rest).ok_or_else(|| damaged("an invalid value"))?);
-    if granted_ttl == 0 || rest.has_remaining() {
+    if granted_ttl == 0 {
         return Err(damaged("an invalid value"));
     }
-    Ok((id, Lease::new(granted_ttl, remaining_ttl, grant_index)))
+
+    let mut lease = Lease::new(granted_ttl, remaining_ttl, grant_index);
+    if rest.has_remaining() {
+        let owner = decode_owner(rest).ok_or_else(|| damaged("an invalid value"))?;
+        lease.owner = Some(Box::new(owner));
+    }
+    Ok((id, lease))
+}
+
+fn decode_owner(mut bytes: &[u8]) -> Option<LeaseOwner> {
+    let client = ClientId::from_wire(bytes.try_get_u64_le().ok()?)?;
+    let name = str::from_utf8(bytes).ok()?;
+    Some(LeaseOwner { client, user: (!name.is_empty()).then(|| name.into()) })
 }
 
 #[cfg(test)]
@@ -71,9 +89,13 @@ mod tests {
             granted in 1..=LEASE_TTL_MAX,
             remaining in 0..=LEASE_TTL_MAX,
             at in any::<u64>(),
+            client in 0..3u64,
+            user in prop::option::of(".{1,9}"),
         ) {
             let id = LeaseId::from_wire(id).expect("filtered");
-            let lease = Lease::new(granted, remaining, LogIndex(at));
+            let mut lease = Lease::new(granted, remaining, LogIndex(at));
+            let user = user.map(Into::into);
+            lease.owner = ClientId::from_wire(client).map(|client| Box::new(LeaseOwner { client, user }));
             let (read_id, read) = decode(&key(id), &encode(&lease)).unwrap();
             prop_assert_eq!(read_id, id);
             prop_assert_eq!(read, lease);

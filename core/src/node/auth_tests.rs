@@ -8,11 +8,11 @@ use super::*;
 use crate::auth::{Call, Caller, Identity, permission_type};
 use crate::codec;
 use crate::command::{Command, Kind};
-use crate::types::{KeyRange, LeaseId};
+use crate::types::{ClientId, KeyRange, LeaseId};
 
 fn by(cluster: &TestCluster, at: usize, name: &str) -> Caller {
     let revision = cluster.hosts[at].node().auth().revision();
-    Caller::User(Identity { name: name.into(), revision })
+    Caller::User(Identity::new(name, revision))
 }
 
 fn add_user(name: &str) -> Command {
@@ -196,7 +196,7 @@ fn a_login_reaches_every_member_unless_the_user_has_changed() {
     let login = codec::auth::Login { user: "ann".into(), checked_at, token_hash: [7; 32] };
     assert!(result(&mut cluster, leader, codec::auth::login(&login)).is_ok());
     cluster.pass(SECOND);
-    let identity = Identity { name: "ann".into(), revision: checked_at };
+    let identity = Identity::new("ann", checked_at);
     assert!(cluster.hosts.iter().all(|host| host.logins == [([7; 32], identity.clone())]));
     let root = by(&cluster, leader, "root");
     let change = pb::AuthUserChangePasswordRequest { name: "ann".into(), ..Default::default() };
@@ -223,6 +223,105 @@ fn s_14_a_disconnect_ends_only_leases_that_the_caller_may_revoke() {
     result(&mut cluster, 0, put("late", 3).by(root)).unwrap();
     cluster.pass(3 * SECOND);
     assert_eq!(["a", "c", "late"].map(|key| cluster.get(0, key).is_some()), [false, true, true]);
+}
+
+/// The client that owns the lease of [`owned_grant`].
+const OWNER: u64 = 7;
+
+/// Grants the lease 1 to [`OWNER`].
+fn owned_grant() -> Command {
+    codec::lease::Grant { id: 1, ttl: 60, client: OWNER }.command()
+}
+
+/// Returns a user who calls through `client`, or without a client secret if that is 0.
+fn through(cluster: &TestCluster, name: &str, client: u64) -> Caller {
+    let revision = cluster.hosts[0].node().auth().revision();
+    Caller::User(Identity { name: name.into(), revision, client: ClientId::from_wire(client) })
+}
+
+/// Adds `bob` with the same permissions as `ann`, so that etcd's rule never tells them apart.
+fn add_bob(cluster: &mut TestCluster) {
+    for command in [add_user("bob"), grant("bob", "r")] {
+        result(cluster, 0, command.by(Caller::Member)).unwrap();
+    }
+}
+
+fn nested_put(key: &'static str, lease: i64) -> Command {
+    use pb::request_op::Request as Op;
+
+    let only = |op| vec![pb::RequestOp { request: Some(op) }];
+    let put = pb::PutRequest { key: key.into(), lease, ..Default::default() };
+    let inner = pb::TxnRequest { failure: only(Op::RequestPut(put)), ..Default::default() };
+    codec::kv::txn(&pb::TxnRequest { success: only(Op::RequestTxn(inner)), ..Default::default() })
+}
+
+#[test]
+fn s_17_only_its_client_its_user_and_root_attach_keys_to_a_lease_or_revoke_it() {
+    let callers = ["ann", "bob", "root"].map(|user| [0, OWNER, OWNER + 1].map(|client| (user, client)));
+    for case in 0..16 {
+        let is_owned = case & 1 != 0;
+        let predates_auth = case & 2 != 0;
+        let has_key = case & 4 != 0;
+        let restarts = case & 8 != 0;
+
+        for &(user, client) in callers.as_flattened() {
+            let mut cluster = TestCluster::new(1);
+            let grant = if is_owned { owned_grant() } else { codec::lease::grant(1, 60) };
+            if predates_auth {
+                result(&mut cluster, 0, grant).unwrap();
+                protect(&mut cluster, 0);
+            } else {
+                protect(&mut cluster, 0);
+                let ann = by(&cluster, 0, "ann");
+                result(&mut cluster, 0, grant.by(ann)).unwrap();
+            }
+            add_bob(&mut cluster);
+            if restarts {
+                cluster.crash(0);
+                cluster.start(0);
+                cluster.elect();
+            }
+
+            // Drains and takeovers (R-13) edit attached keys and renew the lease, whoever owns it.
+            let caller = through(&cluster, user, client);
+            if has_key {
+                result(&mut cluster, 0, put("a5", 1).by(Caller::Member)).unwrap();
+                result(&mut cluster, 0, put("a5", 1).by(caller.clone())).unwrap();
+            }
+            let id = LeaseId::from_wire(1).unwrap();
+            let renewal = cluster.submit(0, |slot| Input::LeaseRenew { slot, id, caller: caller.clone() });
+            cluster.pass(SECOND / 10);
+            assert!(matches!(cluster.reply(0, renewal), Some(Ok(Reply::LeaseRenewed { ttl: 60, .. }))));
+
+            let is_granting_user = user == "ann" && !predates_auth;
+            let is_allowed = !is_owned || client == OWNER || is_granting_user || user == "root";
+            let expected = (!is_allowed).then_some(Error::LeaseNotOwned);
+            for command in [nested_put("a1", 1), put("a2", 1), codec::lease::revoke(1)] {
+                let error = result(&mut cluster, 0, command.by(caller.clone())).err();
+                assert_eq!(error, expected, "case={case} user={user} client={client}");
+            }
+        }
+    }
+}
+
+#[test]
+fn s_17_only_the_disconnect_of_its_owner_ends_a_bound_lease() {
+    let mut cluster = TestCluster::new(3);
+    let leader = cluster.elect();
+    let follower = (leader + 1) % 3;
+    result(&mut cluster, follower, owned_grant()).unwrap();
+    result(&mut cluster, follower, put("a", 1)).unwrap();
+    protect(&mut cluster, leader);
+    cluster.pass(3 * SECOND);
+
+    for (client, leases_left) in [(OWNER + 1, 1), (OWNER, 0)] {
+        let caller = through(&cluster, "ann", client);
+        let leases = vec![cluster.renew(follower, 1)];
+        cluster.submit(follower, |_| Input::ClientDisconnected { leases, caller });
+        cluster.pass(3 * SECOND);
+
+        assert_eq!(cluster.hosts[leader].node().leases().len(), leases_left);
+    }
 }
 
 /// The log is stuck from a time around the grace until after it. A command and a keepalive may arrive meanwhile.

@@ -81,9 +81,9 @@ impl Node {
     /// Raises a lease grant's TTL to the minimum. The minimum depends on the local election timeout, which can differ
     /// between members, so it must be enforced before the grant enters the log.
     fn with_min_ttl(&self, command: Command) -> Result<Command, Error> {
-        let (id, ttl) = codec::lease::decode_grant(command.body).map_err(|_| Error::Canceled)?;
-        let ttl = ttl.max(lease::min_ttl(self.config.election_timeout()));
-        Ok(codec::lease::grant(id, ttl).by(command.caller))
+        let mut grant = codec::lease::decode_grant(command.body).map_err(|_| Error::Canceled)?;
+        grant.ttl = grant.ttl.max(lease::min_ttl(self.config.election_timeout()));
+        Ok(grant.command().by(command.caller))
     }
 
     /// Proposes or forwards the waiting commands.

@@ -213,7 +213,12 @@ impl Node {
         let payloads = self.raft.payloads_after(self.machine.applied().index)?;
         let commands = payloads.into_iter().flat_map(Entry::decode).flat_map(|entry| entry.commands);
         let grants = commands.filter(|(_, command)| command.kind == Kind::LeaseGrant);
-        Some(grants.flat_map(|(_, grant)| codec::lease::decode_grant(grant.body)).map(|(id, _)| id).collect())
+        Some(
+            grants
+                .flat_map(|(_, grant)| codec::lease::decode_grant(grant.body))
+                .map(|grant| grant.id)
+                .collect(),
+        )
     }
 
     /// Advances the graces, and revokes the leases whose grace is over. Called once per tick.

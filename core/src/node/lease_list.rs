@@ -37,7 +37,12 @@ impl LeaseList {
 
 impl Node {
     /// Queues a request for the list.
-    pub(super) fn lease_list_requested(&mut self, slot: Slot, caller: Caller) {
+    pub(super) fn lease_list_requested(&mut self, slot: Slot, mut caller: Caller) {
+        // Equal callers share one permission check of all leases, and the client doesn't affect its result.
+        if let Caller::User(identity) = &mut caller {
+            identity.client = None;
+        }
+
         match self.machine.permits(&caller, &Call::LeaseLeases) {
             Ok(()) => self.lessor.list.waiting.push((slot, caller)),
             Err(error) => self.replies.push((slot, Err(error))),

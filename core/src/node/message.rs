@@ -16,7 +16,7 @@
 //! 11 contacts        0 u64 le | (member u64 le | milliseconds uv)…
 //! 11 entry format    newest u64 le
 //! 12 (retired)
-//! 13 disconnected    term u64 le | auth revision uv | user length uv | user
+//! 13 disconnected    term u64 le | auth revision uv | user length uv | user | client uv, if there is a user
 //!                    | (lease i64 le | renewal u64 le | applied uv)…
 //! 14 withdraw        term u64 le | lease i64 le…
 //! 15 space           applied u64 le | is full u8 | capacity uv
@@ -40,7 +40,7 @@ use super::Uncounted;
 use crate::auth::{Caller, Identity};
 use crate::error::Error;
 use crate::raft::Outgoing;
-use crate::types::{LeaseId, LogIndex, MemberId, Term};
+use crate::types::{ClientId, LeaseId, LogIndex, MemberId, Term};
 use crate::varint::{get_bytes, get_uv, put_bytes, put_uv};
 
 /// Kind number of [`Message::Raft`].
@@ -233,12 +233,14 @@ impl Message {
             Self::Disconnected { term, caller, leases } => {
                 buf.put_u8(13);
                 buf.put_u64_le(term.0);
-                let (revision, name) = match caller {
-                    Caller::User(user) => (user.revision, user.name.as_bytes()),
-                    Caller::Anonymous | Caller::Member => (0, &[][..]),
-                };
-                put_uv(&mut buf, revision);
-                put_bytes(&mut buf, name);
+                if let Caller::User(user) = caller {
+                    put_uv(&mut buf, user.revision);
+                    put_bytes(&mut buf, user.name.as_bytes());
+                    put_uv(&mut buf, user.client.map_or(0, ClientId::get));
+                } else {
+                    put_uv(&mut buf, 0);
+                    put_bytes(&mut buf, &[]);
+                }
                 for (id, renewal) in leases {
                     buf.put_i64_le(id.get());
                     buf.put_u64_le(renewal.id.get());
@@ -371,7 +373,8 @@ impl Message {
                 let caller = match (get_uv(&mut bytes)?, get_bytes(&mut bytes)?) {
                     (0, _) => Caller::Anonymous,
                     (revision, name) => {
-                        Caller::User(Identity { name: str::from_utf8(&name).ok()?.into(), revision })
+                        let client = ClientId::from_wire(get_uv(&mut bytes)?);
+                        Caller::User(Identity { name: str::from_utf8(&name).ok()?.into(), revision, client })
                     }
                 };
                 let leases = read_all(&mut bytes, |bytes| {
@@ -474,7 +477,10 @@ mod tests {
             (any::<u64>(), prop::collection::vec((lease(), renewal), 0..5)).prop_map(|(term, leases)| {
                 Message::Disconnected {
                     term: Term(term),
-                    caller: Caller::User(Identity { name: "ann".into(), revision: 7 }),
+                    caller: Caller::User(Identity {
+                        client: ClientId::from_wire(300),
+                        ..Identity::new("ann", 7)
+                    }),
                     leases,
                 }
             }),

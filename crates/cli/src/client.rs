@@ -150,7 +150,17 @@ impl ConnectOptions {
 
     /// Returns a client without connecting. Its first call should run in [`ConnectOptions::unless_unreachable`].
     pub fn lazy(&self) -> Result<Client> {
-        let client = self.builder().connect_lazy()?;
+        self.with_token(self.builder().connect_lazy()?)
+    }
+
+    /// Like [`ConnectOptions::store`], but the client also owns the leases of the one with this secret.
+    pub async fn store_with_secret(&self, secret: u128) -> Result<Client> {
+        let client = self.with_token(self.builder().connect_lazy_with_secret(secret)?)?;
+        self.unless_unreachable(client.verify()).await?;
+        Ok(client)
+    }
+
+    fn with_token(&self, client: Client) -> Result<Client> {
         if let Some(token) = &self.token {
             client.messages().set_token(token)?;
         }

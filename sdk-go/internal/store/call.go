@@ -245,9 +245,12 @@ func (a *attempts) rejected(ctx context.Context, failed *failure, used *token) (
 	return false, failed.err
 }
 
+// secretHeader is the metadata with the secret by which a client owns its leases.
+const secretHeader = "folkmoot-client-secret"
+
 // outgoing replaces the metadata of ctx, which a caller may have meant for another server.
-func outgoing(ctx context.Context, c call, used *token) context.Context {
-	headers := propagation.MapCarrier{}
+func (s *Store) outgoing(ctx context.Context, c call, used *token) context.Context {
+	headers := propagation.MapCarrier{secretHeader: s.secret}
 	propagation.TraceContext{}.Inject(ctx, headers)
 	if !c.isLocal {
 		// A member without a leader then rejects the request at once, and certainly does not apply it (C-6).
@@ -277,7 +280,7 @@ func (s *Store) send(ctx context.Context, m *member, c call, used *token, reques
 	bytesMax := cmp.Or(c.bytesMax, s.ViewBytesMax()/2)
 	options := []grpc.CallOption{grpc.Peer(&receiver), grpc.MaxCallRecvMsgSize(bytesMax), grpc.WaitForReady(false)}
 	options = append(options, c.options...)
-	err = channel.Invoke(outgoing(ctx, c, used), c.method, request, response, options...)
+	err = channel.Invoke(s.outgoing(ctx, c, used), c.method, request, response, options...)
 	if err == nil {
 		return nil
 	}

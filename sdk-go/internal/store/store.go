@@ -8,6 +8,7 @@ package store
 import (
 	"cmp"
 	"context"
+	"crypto/rand"
 	"log/slog"
 	"slices"
 	"sync"
@@ -36,6 +37,8 @@ type Store struct {
 	options Options
 	ctx     context.Context
 	cancel  context.CancelCauseFunc
+	// secret proves that this client has granted a lease, whichever user it logs in as (S-17).
+	secret string
 
 	pool          pool
 	login         login
@@ -75,6 +78,7 @@ func New(options Options) (*Store, error) {
 	s := &Store{options: options, cleanupEnded: make(chan struct{}, 1), closeHooks: map[*func(context.Context)]struct{}{}}
 	s.ctx, s.cancel = context.WithCancelCause(context.Background())
 	s.KV = clientv3.NewKVFromKVClient(kvClient{s}, nil)
+	s.secret = rand.Text()
 	s.outages.logger = options.Logger
 	s.abandoned.flushing = make(chan struct{}, 1)
 	s.abandoned.changed = make(chan struct{}, 1)

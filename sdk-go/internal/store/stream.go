@@ -93,7 +93,7 @@ func (st *stream[Response]) run(s *Store, kind streamKind) *failure {
 	defer channel.release()
 
 	description := &grpc.StreamDesc{ClientStreams: true, ServerStreams: true}
-	ctx := metadata.AppendToOutgoingContext(outgoing(st.ctx, call{}, st.token), kind.headers...)
+	ctx := metadata.AppendToOutgoingContext(s.outgoing(st.ctx, call{}, st.token), kind.headers...)
 	opened, err := channel.NewStream(ctx, description, kind.method, options...)
 	if err != nil {
 		return classify(err, false, st.member.name)

@@ -490,7 +490,7 @@ func (s *Store) requestProgress(st *stream[pb.WatchResponse]) {
 		}
 
 		sent := time.Now()
-		ctx, cancel := context.WithTimeout(outgoing(st.ctx, call{}, s.login.token.Load()), watchTimeout)
+		ctx, cancel := context.WithTimeout(s.outgoing(st.ctx, call{}, s.login.token.Load()), watchTimeout)
 		status, err := pb.NewMaintenanceClient(channel).Status(ctx, &pb.StatusRequest{})
 		cancel()
 

@@ -17,6 +17,7 @@ use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
 use super::call::{CallOptions, HasHeader, Safety};
+use super::client_secret::ClientSecret;
 use super::denial::Rights;
 use super::endpoint::{ChannelKind, ConfiguredEndpoint, Dialer, Link, Target};
 use super::login::RENEWALS_MAX;
@@ -49,6 +50,7 @@ pub(crate) struct Connections {
     this: Weak<Self>,
     pub handle: Handle,
     pub options: Options,
+    secret: ClientSecret,
     pub dialer: Dialer,
     /// Connections to members, starting with the configured endpoints. The list is append-only, so indexes stay valid
     /// for the client's lifetime.
@@ -95,6 +97,7 @@ impl Connections {
         let roster = Mutex::new(Roster::new(&options.endpoints));
 
         let connections = Arc::new_cyclic(|this| Self {
+            secret: ClientSecret::new(options.client_secret),
             pid: runtime::pid(),
             this: this.clone(),
             handle,
@@ -418,6 +421,7 @@ impl Connections {
     /// Builds a streaming request that carries `token`. A member rejects the request if it has no leader.
     pub fn stream_request<T>(&self, body: T, token: &UsedToken) -> Request<T> {
         let mut request = Request::new(body);
+        self.secret.add_to(request.metadata_mut().as_mut());
         request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
         if let Some(token) = token {
             request.metadata_mut().insert(super::token::header_of(token), (**token).clone());
@@ -446,6 +450,7 @@ impl Connections {
 
         let send = |link: Arc<Link>, token: UsedToken, attempt_timeout| {
             let mut request = Request::new(message.clone());
+            self.secret.add_to(request.metadata_mut().as_mut());
             if let Some(token) = token {
                 request.metadata_mut().insert(super::token::header_of(&token), (*token).clone());
             }
@@ -484,7 +489,7 @@ impl Connections {
         let message = unary_channel::framed(request);
         let send = |link: Arc<Link>, token, attempt_timeout| {
             let message = message.clone();
-            async move { link.kv_channel.call(method, message, &token, attempt_timeout).await }
+            async move { link.kv_channel.call(method, message, &token, &self.secret, attempt_timeout).await }
         };
 
         let timer = RequestTimer::start();

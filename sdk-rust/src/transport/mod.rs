@@ -7,6 +7,7 @@ mod batching;
 mod call;
 #[cfg(feature = "tls")]
 mod certificates;
+mod client_secret;
 mod connections;
 #[cfg(feature = "tls")]
 mod connector;
@@ -29,6 +30,7 @@ mod token;
 mod unary_channel;
 
 pub(crate) use self::call::{CallOptions, Safety};
+pub(crate) use self::client_secret::ClientSecret;
 pub(crate) use self::connections::Connections;
 pub(crate) use self::login::RENEWALS_MAX;
 pub(crate) use self::revision_tracker::{Consistency, Freshness, Mark};

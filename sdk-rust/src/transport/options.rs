@@ -78,6 +78,8 @@ pub(crate) struct Options {
     pub resolver: Resolver,
     /// Name and password.
     pub credentials: Option<(String, Password)>,
+    /// Proves that this client has granted a lease (S-17). A forked child inherits it.
+    pub client_secret: u128,
     pub tls: Option<Tls>,
     pub connect_timeout: Duration,
     /// Timeout for ordinary requests. Does not apply to calls that are meant to block, such as waiting for a lock.
@@ -100,13 +102,14 @@ pub(crate) struct Options {
     pub author: Option<String>,
 }
 
-/// The caller must add the endpoints.
+/// The caller must add the endpoints and the client secret.
 impl Default for Options {
     fn default() -> Self {
         Self {
             endpoints: Vec::new(),
             resolver: Resolver::default(),
             credentials: None,
+            client_secret: 0,
             tls: None,
             connect_timeout: CONNECT_TIMEOUT_DEFAULT,
             request_timeout: REQUEST_TIMEOUT_DEFAULT,

@@ -31,6 +31,7 @@ use tonic::{Code, ConnectError, Status};
 use tower_service::Service;
 
 use super::batching::Batching;
+use super::client_secret::ClientSecret;
 use super::endpoint::{CONNECTION_WINDOW_BYTES, PING_INTERVAL, PING_TIMEOUT, USER_AGENT, WINDOW_BYTES};
 use super::status::ClosedEarly;
 use super::token::UsedToken;
@@ -198,12 +199,15 @@ impl UnaryChannel {
         method: Method,
         message: Bytes,
         token: &UsedToken,
+        secret: &ClientSecret,
         attempt_timeout: Duration,
     ) -> Result<Result<R, Status>, TimedOut> {
         let mut was_sent = false;
-        let response =
-            tokio::time::timeout(attempt_timeout, self.await_response(method, message, token, &mut was_sent))
-                .await;
+        let response = tokio::time::timeout(
+            attempt_timeout,
+            self.await_response(method, message, token, secret, &mut was_sent),
+        )
+        .await;
         response.map_err(|_| TimedOut { was_sent })
     }
 
@@ -214,6 +218,7 @@ impl UnaryChannel {
         method: Method,
         message: Bytes,
         token: &UsedToken,
+        secret: &ClientSecret,
         was_sent: &mut bool,
     ) -> Result<R, Status> {
         // The connection may have ended unnoticed. In that case nothing is sent, so retry on a new connection.
@@ -224,7 +229,8 @@ impl UnaryChannel {
                 let mut requests = http2.requests.clone();
                 poll_fn(|cx| requests.poll_ready(cx)).await?;
                 // The flags mean "end of stream": false for the headers, true for the only message.
-                let (response, mut body) = requests.send_request(self.request(method, token), false)?;
+                let (response, mut body) =
+                    requests.send_request(self.request(method, token, secret), false)?;
                 // h2 buffers the data until flow control allows sending it. If the stream has already ended, the
                 // response future reports the error.
                 let _ = body.send_data(message.clone(), true);
@@ -249,7 +255,7 @@ impl UnaryChannel {
     }
 
     /// Returns the HTTP/2 head of a call, with the token and the parent span if there are any.
-    fn request(&self, method: Method, token: &UsedToken) -> http::Request<()> {
+    fn request(&self, method: Method, token: &UsedToken, secret: &ClientSecret) -> http::Request<()> {
         let mut request = http::Request::new(());
         *request.method_mut() = http::Method::POST;
 
@@ -260,6 +266,7 @@ impl UnaryChannel {
         *request.uri_mut() = Uri::from_parts(uri).expect("it has all parts");
 
         *request.headers_mut() = self.headers.clone();
+        secret.add_to(request.headers_mut());
         if let Some(token) = token
             && let Ok(value) = HeaderValue::from_bytes(token.as_encoded_bytes())
         {

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use crate::support::{self, eventually, soon};
-use folkmoot_client::{Access, Client, Error, ErrorKind, Keys};
+use folkmoot_client::{Access, Client, Error, ErrorKind, Keys, Put};
 use futures_util::StreamExt as _;
 
 const CALLERS: usize = 8;
@@ -108,6 +108,24 @@ on_each! {
         client.lease_keep_alive_once(session.lease()).await.unwrap();
         let names: Vec<_> = root.recipes("").await.unwrap().into_iter().map(|(name, _)| name).collect();
         assert_eq!(names, ["e/listed"]);
+    }
+
+    async fn s_17_a_client_keeps_its_lease_when_authentication_is_enabled(server) {
+        let root = server.root().await;
+        support::create_root(&root).await;
+        let auth = root.auth();
+        auth.user_add("app", Some("secret")).await.unwrap();
+        auth.role_add("app").await.unwrap();
+        auth.user_grant_role("app", "app").await.unwrap();
+        auth.role_grant("app", Keys::prefix("e/"), Access::ReadWrite).await.unwrap();
+
+        let builder = Client::builder().endpoints([server.endpoint()]).request_timeout(support::HANG_TIMEOUT);
+        let client = builder.auth("app", "secret").connect().await.unwrap();
+        let lease = client.lease_grant(Duration::from_secs(600)).await.unwrap();
+
+        auth.enable().await.unwrap();
+        client.put_with(Put::new("e/key", "").lease(lease.id)).await.unwrap();
+        assert!(client.lease_revoke(lease.id).await.unwrap());
     }
 
     async fn c_7_each_kind_of_call_logs_in_again(server) {

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use folkmoot_core::auth::Caller;
-use folkmoot_core::codec;
+use folkmoot_core::codec::{self, lease::Grant};
 use folkmoot_core::node::{Renewal, Reply};
-use folkmoot_core::types::{Instant64, LeaseId};
+use folkmoot_core::types::{ClientId, Instant64, LeaseId};
 use folkmoot_proto::etcdserverpb as pb;
 use folkmoot_proto::etcdserverpb::lease_server;
 use futures_util::TryStreamExt as _;
@@ -15,6 +15,7 @@ use super::Answer;
 use super::checks::{LEASE_COST_BYTES, caller_of, check_quota};
 use super::lease_binding::BoundLeases;
 use super::response_stream::respond_in_order;
+use crate::auth::client_id;
 use crate::limits::{WorkLength, in_background};
 use crate::member::NodeHandle;
 use crate::wire::{CallError, ResponseStream, status};
@@ -46,11 +47,18 @@ pub struct Granted {
     pub revision: i64,
 }
 
-/// Grants a lease. The server chooses the id if `id` is 0.
-pub async fn grant(node: &NodeHandle, caller: &Caller, id: i64, ttl: i64) -> Result<Granted, CallError> {
+/// Grants a lease that belongs to `client`, if there is one. The server chooses the id if `id` is 0.
+pub async fn grant(
+    node: &NodeHandle,
+    caller: &Caller,
+    client: Option<ClientId>,
+    id: i64,
+    ttl: i64,
+) -> Result<Granted, CallError> {
     check_quota(node, caller, LEASE_COST_BYTES).await?;
     let id = if id == 0 { random_lease_id() } else { id };
-    match node.propose(caller, codec::lease::grant(id, ttl)).await? {
+    let grant = Grant { id, ttl, client: client.map_or(0, ClientId::get) };
+    match node.propose(caller, grant.command()).await? {
         Reply::LeaseGrant { id, ttl, revision } => Ok(Granted { id, ttl, revision }),
         other => unreachable!("unexpected reply to a lease grant: {other:?}"),
     }
@@ -103,8 +111,10 @@ pub async fn time_to_live(
 impl lease_server::Lease for Lease {
     async fn lease_grant(&self, request: Request<pb::LeaseGrantRequest>) -> Answer<pb::LeaseGrantResponse> {
         let caller = caller_of(&request);
+        let client = client_id(request.metadata().as_ref());
         let pb::LeaseGrantRequest { ttl, id } = request.into_inner();
-        let Granted { id, ttl, revision } = grant(&self.node, &caller, id, ttl).await.map_err(status)?;
+        let Granted { id, ttl, revision } =
+            grant(&self.node, &caller, client, id, ttl).await.map_err(status)?;
         Ok(Response::new(pb::LeaseGrantResponse {
             header: self.node.header(revision),
             id: id.get(),

@@ -116,8 +116,9 @@ impl Recipe {
         if lease != 0 {
             return Ok(lease);
         }
-        let granted =
-            super::lease::grant(&self.node, &self.caller, 0, TTL_SECONDS).await.map_err(without_code)?;
+        let granted = super::lease::grant(&self.node, &self.caller, None, 0, TTL_SECONDS)
+            .await
+            .map_err(without_code)?;
         Ok(granted.id.get())
     }
 

@@ -459,7 +459,7 @@ mod tests {
 
     #[test]
     fn a_line_names_user_method_keys_and_decision_but_no_value() {
-        let ann = Caller::User(Identity { name: "ann".into(), revision: 1 });
+        let ann = Caller::User(Identity::new("ann", 1));
         let put = PutRequest {
             key: Bytes::from_static(b"a/\xff"),
             value: Bytes::from_static(b"hunter2"),

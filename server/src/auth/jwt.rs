@@ -312,7 +312,7 @@ fn identity_of(claims: &Value, now: u64) -> Option<Identity> {
     let is_valid = number("exp")? > now && number("nbf").is_none_or(|start| start <= now);
     // The revision of an `Identity` is never 0.
     let revision = number("revision")?.max(1);
-    is_valid.then_some(Identity { name: name.into(), revision })
+    is_valid.then_some(Identity::new(name, revision))
 }
 
 impl Keys {
@@ -579,7 +579,7 @@ mod tests {
                 Jwt::load(JwtOptions { public_key: Some(public), ..options(algorithm, None) }).unwrap();
             for revision in 5..40 {
                 let token = signing.sign("ann", revision, Some(7)).unwrap();
-                let identity = Identity { name: "ann".into(), revision };
+                let identity = Identity::new("ann", revision);
                 assert_eq!(signing.verify(&token), Some((identity.clone(), Some(7))), "{algorithm:?}");
                 assert_eq!(verifying.verify(&token), Some((identity, Some(7))), "{algorithm:?}");
                 let (text, signature) = token.rsplit_once('.').unwrap();
@@ -628,7 +628,7 @@ mod tests {
     #[test]
     fn claims_must_include_username_revision_and_expiry() {
         let claims = json!({ "username": "ann", "revision": 3.0, "exp": 101, "nbf": 100 });
-        assert_eq!(identity_of(&claims, 100), Some(Identity { name: "ann".into(), revision: 3 }));
+        assert_eq!(identity_of(&claims, 100), Some(Identity::new("ann", 3)));
         assert_eq!(identity_of(&claims, 101), None, "expired");
         assert_eq!(identity_of(&claims, 99), None, "not valid yet");
         for missing in ["username", "revision", "exp"] {

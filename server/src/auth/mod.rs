@@ -13,6 +13,7 @@
 
 mod audit;
 mod audit_retention;
+mod client_secret;
 mod idle;
 pub mod issuers;
 mod jwt;
@@ -40,6 +41,7 @@ use crate::limits::Client;
 use crate::wire::CallError;
 
 pub use audit::{Audit, Decision, revision_of};
+pub use client_secret::client_id;
 use issuers::Issuer;
 #[doc(hidden)]
 pub use jwt::{Algorithm, Jwt};
@@ -238,7 +240,8 @@ impl Authenticator {
             return Ok(Caller::Anonymous);
         }
         if let Some(token) = token_of(headers) {
-            return self.identity(read_index, token).await.map(Caller::User);
+            let identity = self.identity(read_index, token).await?;
+            return Ok(Caller::User(Identity { client: client_id(headers), ..identity }));
         }
 
         // As in etcd, ignore the certificate of a gateway request: it could belong to a proxy (CVE-2018-16886).
@@ -252,9 +255,8 @@ impl Authenticator {
             // One state serves both: if the name becomes a managed user later, this revision is too old for it.
             let state = self.load();
             if !is_managed(&state, certificate.common_name()) {
-                let identity =
-                    Identity { name: certificate.common_name().into(), revision: state.revision() };
-                return Ok(Caller::User(identity));
+                let identity = Identity::new(certificate.common_name(), state.revision());
+                return Ok(Caller::User(Identity { client: client_id(headers), ..identity }));
             }
         }
         Ok(Caller::Anonymous)

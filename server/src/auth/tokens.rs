@@ -145,7 +145,7 @@ mod tests {
     const TTL: Duration = Duration::from_secs(300);
 
     fn identity(name: &str) -> Identity {
-        Identity { name: name.into(), revision: 3 }
+        Identity::new(name, 3)
     }
 
     #[test]

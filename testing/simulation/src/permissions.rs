@@ -167,7 +167,7 @@ impl Model {
 
     /// Returns the caller's user, if its login is still valid.
     fn user(&self, caller: &Caller) -> Option<&ModelUser> {
-        let Caller::User(Identity { name, revision }) = caller else { return None };
+        let Caller::User(Identity { name, revision, .. }) = caller else { return None };
         let user = self.users.get(&**name)?;
         (*revision >= user.since && *revision >= self.disabled_at).then_some(user)
     }
@@ -223,7 +223,7 @@ impl Model {
             return Err(format!("users or roles differ; model={self:?} found={found:?}"));
         }
         for (name, user) in self.users.iter().filter(|_| self.enabled) {
-            let caller = Caller::User(Identity { name: name.as_str().into(), revision: self.revision });
+            let caller = Caller::User(Identity::new(name.as_str(), self.revision));
             for key in KEYS.map(|key| Bytes::from_static(key.as_bytes())) {
                 let read = RangeRequest { key: key.clone(), ..RangeRequest::default() };
                 let put = PutRequest { key: key.clone(), ..PutRequest::default() };

@@ -68,12 +68,14 @@ struct Release {
     lease: i64,
     ttl: Duration,
     connect: ConnectOptions,
+    /// The password file may name another user by the time of the release, so the lease needs its owner's secret (S-17).
+    client_secret: u128,
 }
 
 impl Release {
     fn revoke(self) -> Result<()> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let store = runtime.block_on(self.connect.store())?;
+        let store = runtime.block_on(self.connect.store_with_secret(self.client_secret))?;
         // The release matters more than its explanation.
         let _ = runtime.block_on(record_crash(&store, self.lease));
         runtime.block_on(store.lease_revoke(self.lease))?;
@@ -116,6 +118,7 @@ impl Watchdog {
             lease: session.lease(),
             ttl: session.ttl(),
             connect: connect.clone(),
+            client_secret: session.client().secret(),
         });
         let group = request_start(&socket, launch, release).inspect_err(|_| end(&mut process))?;
         let tree = ProcessTree::new(group, Pid::from_child(&process));

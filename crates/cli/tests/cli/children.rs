@@ -76,6 +76,31 @@ const ESCAPING_JOB: &str = r#"
 
 #[cfg(target_os = "linux")]
 #[test]
+fn m_12_s_17_the_watchdog_revokes_the_lease_with_a_rotated_token_but_no_other_client_does() {
+    const ROOT: &str = "--user=root:pw";
+    let server = Server::start();
+    server.text(["user", "add", "root:pw"]);
+    server.text(["role", "add", "app"]);
+    server.text(["role", "permit", "app", "--lock", "l"]);
+    server.text(["auth", "enable"]);
+
+    let file = server.folder.path().join("token");
+    let password_file = format!("--password-file={}", file.display());
+    let issue = |name| std::fs::write(&file, server.text([ROOT, "token", "create", name, "--role=app"]));
+    issue("old").expect("is writable");
+    let (holder, _) = start(&server, &format!("--user=token {password_file} lock --ttl=600 l"));
+    let key = server.text([ROOT, "get", "l/", "--prefix", "--keys-only"]);
+    let lease = key.trim().strip_prefix("l/").expect("names the lease");
+
+    issue("new").expect("is writable");
+    let refused = server.run(["--user=token", &password_file, "lease", "revoke", lease]);
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("the lease belongs to another"), "{refused:?}");
+
+    holder.signal(Signal::KILL);
+    eventually("the release", || server.json([ROOT, "lease", "list"])["leases"][0].is_null());
+}
+
+#[test]
 fn m_12_work_that_leaves_the_process_group_ends_before_the_lease() {
     use std::io::{BufRead as _, BufReader};
 

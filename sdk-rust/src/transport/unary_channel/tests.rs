@@ -117,7 +117,8 @@ fn is_over(channel: &UnaryChannel) -> bool {
 
 /// Sends a put to a member that echoes the request back.
 async fn echo_put(channel: &UnaryChannel, request: &PutRequest) -> Result<PutRequest, Status> {
-    let call = channel.call(Method::Put, framed(request), &None, Duration::from_secs(60));
+    let secret = ClientSecret::new(1);
+    let call = channel.call(Method::Put, framed(request), &None, &secret, Duration::from_secs(60));
     call.await.expect("the call ends")
 }
 
@@ -461,8 +462,10 @@ async fn a_timed_out_call_reports_whether_it_was_sent() {
     let channel = slow_member(permits).await;
     let request = request("");
     echo_put(&channel, &request).await.unwrap();
-    let call =
-        |ms| channel.call::<PutRequest>(Method::Put, framed(&request), &None, Duration::from_millis(ms));
+    let secret = ClientSecret::new(1);
+    let call = |ms| {
+        channel.call::<PutRequest>(Method::Put, framed(&request), &None, &secret, Duration::from_millis(ms))
+    };
     // The third call times out while the first two still hold both permits, so it is never sent.
     let mut open = Box::pin(join_all([call(1000), call(1000)]));
     assert!((&mut open).now_or_never().is_none());

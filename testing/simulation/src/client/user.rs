@@ -69,10 +69,10 @@ impl UserClient {
             },
             Part::User { login, body } => {
                 if login.is_none() || self.random.one_in(20) {
-                    let name = (*self.random.pick(&USERS)).into();
-                    *login = world.auth_revision(member).map(|revision| Identity { name, revision });
+                    let name = *self.random.pick(&USERS);
+                    *login = world.auth_revision(member).map(|revision| Identity::new(name, revision));
                 }
-                let identity = login.clone().unwrap_or(Identity { name: "nobody".into(), revision: 1 });
+                let identity = login.clone().unwrap_or(Identity::new("nobody", 1));
                 let command = codec::kv::txn(&request(&mut self.random, 0)).by(Caller::User(identity));
                 *body = command.body.clone();
                 command

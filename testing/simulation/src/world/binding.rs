@@ -49,7 +49,7 @@ impl World {
         let Some((renewal, keepalive)) = answered.last().cloned() else { return };
 
         let revision = running.node.auth().revision();
-        let caller = Caller::User(Identity { name: BOUND_USER.into(), revision });
+        let caller = Caller::User(Identity::new(BOUND_USER, revision));
         let lease = LeaseId::from_wire(fin.lease).expect("clients choose no id 0");
         self.note(|| format!("a connection closes; member={} lease={lease} death={}", host.id, fin.is_death));
         if host.paused_until > self.now {

@@ -114,7 +114,7 @@ impl World {
         let epoch = host.epoch;
         // Authenticate as root at the member's current auth revision, as the server does for a client certificate.
         let revision = running.node.auth().revision();
-        let caller = Caller::User(Identity { name: ROOT.into(), revision });
+        let caller = Caller::User(Identity::new(ROOT, revision));
         let input = match &call.body {
             CallBody::Admin(Admin::MoveLeader(target)) => {
                 Ok(Some(Input::TransferLeader { slot: Slot(id), target: *target }))
