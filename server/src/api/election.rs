@@ -78,22 +78,17 @@ impl election_server::Election for Election {
         let get_own_key = pb::RangeRequest { key: key.clone(), ..pb::RangeRequest::default() };
         let (joined, new_entry) =
             recipe.join_queue(&key, vec![Op::RequestPut(put)], vec![Op::RequestRange(get_own_key)]).await?;
+        let queued = first_of(&joined, 0);
+        let created = queued.as_ref().map_or(revision_of(&joined), |kv| kv.create_revision);
         // Deletes the key if the campaign fails or the client disconnects.
-        let entry = new_entry.unwrap_or_else(|| QueueEntry::new(recipe.clone(), key.clone()));
+        let entry = new_entry.unwrap_or_else(|| QueueEntry::new(recipe.clone(), key.clone(), created));
 
-        let mut created = revision_of(&joined);
-        // This lease was already in the queue. Its key keeps its place, and gets the new value.
-        if !joined.succeeded
-            && let Some(kv) = first_of(&joined, 0)
-        {
-            created = kv.create_revision;
-            if kv.value != request.value {
-                proclaim(&recipe, &key, created, lease, request.value).await?;
-            }
+        // If this lease was already in the queue, its key keeps its place and gets the new value.
+        if queued.is_some_and(|kv| kv.value != request.value) {
+            proclaim(&recipe, &key, created, lease, request.value).await?;
         }
 
-        recipe.wait_until_first(&prefix, created).await?;
-        entry.keep();
+        entry.wait(&prefix).await?.ok_or_else(|| Status::unknown("election: session is expired"))?;
         let leader = LeaderKey { name: request.name, key, rev: created, lease };
         Ok(Response::new(CampaignResponse { header: joined.header, leader: Some(leader) }))
     }

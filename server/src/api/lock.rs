@@ -33,7 +33,7 @@ impl lock_server::Lock for Lock {
         let put = pb::PutRequest { key: key.clone(), lease, ..pb::PutRequest::default() };
         let get_own_key = pb::RangeRequest { key: key.clone(), ..pb::RangeRequest::default() };
         let if_new = vec![Op::RequestPut(put), Op::RequestRange(first_under(&prefix))];
-        let if_queued = vec![Op::RequestRange(get_own_key.clone()), Op::RequestRange(first_under(&prefix))];
+        let if_queued = vec![Op::RequestRange(get_own_key), Op::RequestRange(first_under(&prefix))];
         let (joined, new_entry) = recipe.join_queue(&key, if_new, if_queued).await?;
         // `succeeded` means that the key is new. In both branches, response 1 is the oldest key of the queue.
         let created = if joined.succeeded {
@@ -53,14 +53,9 @@ impl lock_server::Lock for Lock {
         }
 
         // Deletes the key if the wait fails or the client disconnects.
-        let entry = new_entry.unwrap_or_else(|| QueueEntry::new(recipe.clone(), key.clone()));
-        recipe.wait_until_first(&prefix, created).await?;
-        // The lease may have expired during the wait, which deletes the key.
-        let response = recipe.range(get_own_key).await?;
-        entry.keep();
-        if response.kvs.is_empty() {
-            return Err(Status::unknown("mutex: session is expired"));
-        }
+        let entry = new_entry.unwrap_or_else(|| QueueEntry::new(recipe.clone(), key.clone(), created));
+        let response =
+            entry.wait(&prefix).await?.ok_or_else(|| Status::unknown("mutex: session is expired"))?;
         Ok(Response::new(LockResponse { header: response.header, key }))
     }
 

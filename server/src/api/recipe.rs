@@ -9,12 +9,14 @@ use bytes::Bytes;
 use folkmoot_core::auth::{Auth, Call, Caller};
 use folkmoot_core::error::Error;
 use folkmoot_core::event::EventKind;
+use folkmoot_core::mvcc::DeleteRangeRequest;
 use folkmoot_core::types::KeyRange;
 use folkmoot_core::watch::CreateRequest;
 use folkmoot_proto::{etcdserverpb as pb, mvccpb};
 use pb::compare::{CompareResult, CompareTarget, TargetUnion};
 use pb::range_request::{SortOrder, SortTarget};
 use pb::request_op::Request as Op;
+use tokio::task::JoinHandle;
 use tonic::{Request, Status};
 
 use super::checks::caller_of;
@@ -92,7 +94,7 @@ impl Recipe {
         let key = key.clone();
         let join = async move {
             let joined = recipe.if_created_at(&key, NOT_CREATED, then, otherwise).await?;
-            let entry = joined.succeeded.then(|| QueueEntry::new(recipe, key));
+            let entry = joined.succeeded.then(|| QueueEntry::new(recipe, key, revision_of(&joined)));
             Ok((joined, entry))
         };
         call_of_stream(Client::current(), async { despite_cancellation(join).await }).await
@@ -110,6 +112,28 @@ impl Recipe {
         self.kv.delete_range(&self.caller, Received::from_message(request)).await.map_err(code_lost)
     }
 
+    /// Checks that the caller may still read and delete its queue key.
+    fn check_own_key(&self, auth: &Auth, key: &Bytes) -> Result<(), Error> {
+        let read_and_delete = DeleteRangeRequest { key: key.clone(), range_end: Bytes::new(), prev_kv: true };
+        auth.check(&self.caller, &Call::DeleteRange(&read_and_delete))
+    }
+
+    /// Deletes the queue key of a call that has ended early, unless the key has been created again.
+    async fn leave_queue(&self, key: Bytes, created: i64) -> Result<(), Status> {
+        let deletion = pb::DeleteRangeRequest { key: key.clone(), ..pb::DeleteRangeRequest::default() };
+        let ops = vec![Op::RequestDeleteRange(deletion)];
+        let Err(error) = self.if_created_at(&key, created, ops.clone(), vec![]).await else { return Ok(()) };
+
+        if self.check_own_key(&self.node.authenticator().load(), &key).is_ok() {
+            return Err(error);
+        }
+
+        // The caller could write this key when it joined, and has lost its login or its permission since. If the key
+        // stayed, it would become the holder and block everyone behind it.
+        let member = Self { caller: Caller::Member, ..self.clone() };
+        member.if_created_at(&key, created, ops, vec![]).await.map(drop)
+    }
+
     /// Returns the lease for a key: the client's, or a new 60-second lease if the client gave none.
     pub async fn lease(&self, lease: i64) -> Result<i64, Status> {
         const TTL_SECONDS: i64 = 60;
@@ -124,7 +148,7 @@ impl Recipe {
 
     /// Waits until no key under the prefix is older than `created`. Watches only the caller's immediate predecessor, so
     /// that a release wakes one waiter.
-    pub async fn wait_until_first(&self, prefix: &Bytes, created: i64) -> Result<(), Status> {
+    async fn wait_until_first(&self, prefix: &Bytes, key: &Bytes, created: i64) -> Result<(), Status> {
         loop {
             let last_before = pb::RangeRequest {
                 limit: 1,
@@ -137,10 +161,12 @@ impl Recipe {
             let Some(predecessor) = response.kvs.into_iter().next() else { return Ok(()) };
 
             let revision = response.header.map_or(0, |header| header.revision);
-            let check = Self::read_check(prefix);
+            let may_read = Self::read_check(prefix);
+            // A waiter that can only read would become a holder that can't unlock.
+            let may_wait = |auth: &Auth| may_read(auth, &self.caller).and(self.check_own_key(auth, key));
             tokio::select! {
                 deleted = self.wait_deleted(predecessor.key, revision) => deleted?,
-                error = self.node.authenticator().until_denied(|state| check(state, &self.caller)) => {
+                error = self.node.authenticator().until_denied(may_wait) => {
                     return Err(without_code(error));
                 }
             }
@@ -237,31 +263,65 @@ pub fn revision_of(response: &pb::TxnResponse) -> i64 {
 /// A key in a queue. Dropping it deletes the key, so that a call that ends early leaves the queue.
 pub struct QueueEntry {
     recipe: Recipe,
-    key: Option<Bytes>,
+    key: Bytes,
+    /// Create revision of the key.
+    created: i64,
+    deletes_on_drop: bool,
 }
 
 impl QueueEntry {
-    /// Creates a guard for a key that is already in the queue.
-    pub fn new(recipe: Recipe, key: Bytes) -> Self {
-        Self { recipe, key: Some(key) }
+    /// Creates a guard for a key that has been in the queue since the revision `created`.
+    pub fn new(recipe: Recipe, key: Bytes, created: i64) -> Self {
+        Self { recipe, key, created, deletes_on_drop: true }
     }
 
     /// Keeps the key in the queue.
     pub fn keep(mut self) {
-        self.key = None;
+        self.deletes_on_drop = false;
+    }
+
+    /// Waits until the key is the oldest under `prefix`, and returns a read of it. Returns `None` if the key was deleted
+    /// meanwhile, for example because its lease expired. If the wait fails, the key leaves the queue.
+    pub async fn wait(self, prefix: &Bytes) -> Result<Option<pb::RangeResponse>, Status> {
+        let result = self.read_when_first(prefix).await;
+        let deletion = result.is_err().then(|| self.start_deletion());
+        self.keep();
+
+        // A client that retries at once must not find the old key, and then lose it to this deletion.
+        if let Some(deletion) = deletion {
+            let _ = deletion.await;
+        }
+        result
+    }
+
+    async fn read_when_first(&self, prefix: &Bytes) -> Result<Option<pb::RangeResponse>, Status> {
+        self.recipe.wait_until_first(prefix, &self.key, self.created).await?;
+
+        let own_key =
+            pb::RangeRequest { key: self.key.clone(), keys_only: true, ..pb::RangeRequest::default() };
+        let response = self.recipe.range(own_key).await?;
+        let is_queued = response.kvs.first().is_some_and(|kv| kv.create_revision == self.created);
+        Ok(is_queued.then_some(response))
+    }
+
+    /// Deletes the key in a task that outlives the call.
+    fn start_deletion(&self) -> JoinHandle<()> {
+        let recipe = self.recipe.clone();
+        let key = self.key.clone();
+        let created = self.created;
+        let delete = async move {
+            if let Err(error) = recipe.leave_queue(key, created).await {
+                tracing::warn!(%error, "cannot delete a queue key, it stays until its lease expires");
+            }
+        };
+        tokio::spawn(call_of_stream(Client::current(), delete))
     }
 }
 
 impl Drop for QueueEntry {
     fn drop(&mut self) {
-        if let Some(key) = self.key.take() {
-            let recipe = self.recipe.clone();
-            let delete = async move {
-                if let Err(error) = recipe.delete(key).await {
-                    tracing::warn!(%error, "cannot delete a queue key, it stays until its lease expires");
-                }
-            };
-            tokio::spawn(call_of_stream(Client::current(), delete));
+        if self.deletes_on_drop {
+            self.start_deletion();
         }
     }
 }

@@ -10,6 +10,7 @@ use folkmoot_proto::etcdserverpb::auth_client::AuthClient;
 use folkmoot_proto::etcdserverpb::kv_client::KvClient;
 use folkmoot_proto::etcdserverpb::watch_client::WatchClient;
 use folkmoot_proto::v3electionpb::{CampaignRequest, LeaderRequest};
+use folkmoot_proto::v3lockpb::LockRequest;
 use folkmoot_server::{Config, RestoreChanges, restore};
 use folkmoot_tls::TlsOptions;
 use serde_json::Value;
@@ -324,6 +325,65 @@ async fn waiters_and_observers_lose_access_without_a_further_event() {
         kv.range(by(&root, queue)).await.unwrap().into_inner().count > 0,
         "the leader's lease has not expired"
     );
+}
+
+#[tokio::test]
+async fn a_waiter_that_loses_its_access_has_left_the_queue_when_its_call_fails() {
+    #[derive(Clone, Copy, Debug, PartialEq)]
+    enum Loss {
+        AuthEnabled,
+        UserDeleted,
+        PasswordChanged,
+        RoleDeleted,
+        ReadOnly,
+    }
+
+    for loss in
+        [Loss::AuthEnabled, Loss::UserDeleted, Loss::PasswordChanged, Loss::RoleDeleted, Loss::ReadOnly]
+    {
+        let server = TestServer::start_with(cheap_hashes);
+        let mut auth = server.auth().await;
+        let mut election = server.election().await;
+        let mut locks = server.lock().await;
+        let mut kv = server.kv().await;
+        add_user(&mut auth, "ann", &[(Access::Readwrite, "q/")]).await;
+        kv.put(put_request("q/holder", "")).await.unwrap();
+        if loss != Loss::AuthEnabled {
+            enable(&mut auth).await;
+        }
+        let mut root = log_in(&mut auth, "root", "root").await.unwrap_or_default();
+        let ann = log_in(&mut auth, "ann", "ann").await.unwrap_or_default();
+
+        let lock = by(&ann, LockRequest { name: bytes("q"), lease: 0 });
+        let campaign = by(&ann, CampaignRequest { name: bytes("q"), ..Default::default() });
+        let waiters =
+            tokio::spawn(async move { tokio::join!(locks.lock(lock), election.campaign(campaign)) });
+        let queue = pb::RangeRequest { key: bytes("q/"), range_end: bytes("q0"), ..Default::default() };
+        while kv.range(by(&root, queue.clone())).await.unwrap().into_inner().count < 3 {}
+
+        match loss {
+            Loss::AuthEnabled => {
+                enable(&mut auth).await;
+                root = log_in(&mut auth, "root", "root").await.unwrap();
+            }
+            Loss::UserDeleted => {
+                auth.user_delete(by(&root, pb::AuthUserDeleteRequest { name: "ann".into() })).await.unwrap();
+            }
+            Loss::PasswordChanged => change_password(&mut auth, &root, "ann", "new").await,
+            Loss::ReadOnly => {
+                let perm = Some(prefix_permission(Access::Read, "q/"));
+                let downgrade = pb::AuthRoleGrantPermissionRequest { name: "ann".into(), perm };
+                auth.role_grant_permission(by(&root, downgrade)).await.unwrap();
+            }
+            Loss::RoleDeleted => {
+                auth.role_delete(by(&root, pb::AuthRoleDeleteRequest { role: "ann".into() })).await.unwrap();
+            }
+        }
+
+        assert!(matches!(waiters.await.unwrap(), (Err(_), Err(_))), "{loss:?}");
+        let queued = kv.range(by(&root, queue)).await.unwrap().into_inner().kvs;
+        assert_eq!(queued.iter().map(|kv| &kv.key).collect::<Vec<_>>(), ["q/holder"], "{loss:?}");
+    }
 }
 
 #[tokio::test]

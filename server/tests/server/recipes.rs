@@ -131,3 +131,22 @@ async fn leadership_is_won_proclaimed_observed_and_resigned() {
     let seen = observed.message().await.unwrap().unwrap();
     assert_eq!(seen.kv.unwrap().value, bytes("third"));
 }
+
+#[tokio::test]
+async fn a_candidate_whose_key_is_gone_does_not_win() {
+    let server = TestServer::start();
+    let mut election = server.election().await;
+    let mut kv = server.kv().await;
+    let campaign = |lease| CampaignRequest { name: bytes("e"), lease, value: bytes("v") };
+    let leader = lease(&server, 1).await;
+    let candidate = lease(&server, 2).await;
+    election.campaign(campaign(leader)).await.unwrap();
+    let waiting = tokio::spawn(async move { election.campaign(campaign(candidate)).await });
+    while get(&mut kv, "e/2").await.is_none() {}
+
+    for id in [candidate, leader] {
+        server.lease().await.lease_revoke(pb::LeaseRevokeRequest { id }).await.unwrap();
+    }
+
+    assert_status(waiting.await.unwrap(), Code::Unknown, "election: session is expired");
+}
