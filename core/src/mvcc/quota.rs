@@ -4,8 +4,10 @@
 //! The *size* of a key is its length plus that of its value, or 0 if it does not exist. Its *ceiling* is the largest of
 //! its size and the sizes that pending puts would give it. A quota limits the sum of the ceilings. Applying a reserved
 //! put raises no ceiling, so the quota holds in whatever order the pending commands are applied.
+//!
+//! A quota also covers its prefix in the index of recipes, because `role permit` grants the two together.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
@@ -17,6 +19,9 @@ use super::reader::Reader;
 use super::request::{RequestOp, TxnRequest};
 use super::store::Shared;
 use crate::types::KeyRange;
+
+/// The index of recipes. The SDKs put it between a client's key prefix and a recipe's name.
+const RECIPE_INDEX: &str = ".folkmoot/recipes/";
 
 /// A limit on the number or on the total size of the live keys below a prefix.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -69,6 +74,14 @@ impl Quota {
         if self.counts_keys { "keys" } else { "bytes" }
     }
 
+    /// Returns the prefixes of the keys that count towards this quota. No key matches two of them.
+    fn covered_prefixes(&self) -> BTreeSet<String> {
+        // The member doesn't know the tenant's key prefix, which can end anywhere.
+        let splits = self.prefix.char_indices().map(|(at, _)| self.prefix.split_at(at));
+        let in_index = splits.map(|(key_prefix, name)| format!("{key_prefix}{RECIPE_INDEX}{name}"));
+        in_index.filter(|prefix| !prefix.starts_with(&self.prefix)).chain([self.prefix.clone()]).collect()
+    }
+
     fn cost(&self, size: u64) -> u64 {
         if self.counts_keys { size.min(1) } else { size }
     }
@@ -99,6 +112,8 @@ type Claim = (Bytes, u64, u64);
 pub(super) struct Quotas {
     /// Ordered by prefix.
     usages: Vec<QuotaUsage>,
+    /// For each covered prefix, the indexes of its quotas in `usages`.
+    by_prefix: BTreeMap<Vec<u8>, Vec<usize>>,
     prefix_lengths: BTreeSet<usize>,
     claims: BTreeSet<Claim>,
     claim_count: u64,
@@ -111,11 +126,8 @@ fn size_of_key(live: &Live) -> u64 {
 impl Quotas {
     /// Returns the indexes of the quotas that apply to `key`.
     fn covering(&self, key: &[u8]) -> Vec<usize> {
-        let with_prefix = |length: &usize| {
-            let first = self.usages.partition_point(|usage| usage.quota.prefix.as_bytes() < &key[..*length]);
-            first..self.usages.partition_point(|usage| usage.quota.prefix.as_bytes() <= &key[..*length])
-        };
-        self.prefix_lengths.range(..=key.len()).flat_map(with_prefix).collect()
+        let prefixes = self.prefix_lengths.range(..=key.len()).map(|length| &key[..*length]);
+        prefixes.filter_map(|prefix| self.by_prefix.get(prefix)).flatten().copied().collect()
     }
 
     /// Returns the largest size that a pending put gives `key`, or 0.
@@ -203,10 +215,13 @@ impl Quotas {
     /// Takes the quotas and claims out of `self`, and counts them against a new index.
     pub fn recounted(&mut self, tree: &Tree) -> Mutex<Self> {
         for QuotaUsage { quota, used, reserved } in &mut self.usages {
-            let from = KeyRange::From(quota.prefix.clone().into());
-            let keys = tree.range(&from).take_while(|live| live.key().starts_with(from.start()));
-            *used = keys.map(|live| quota.cost(size_of_key(live))).sum();
+            *used = 0;
             *reserved = 0;
+            for prefix in quota.covered_prefixes() {
+                let from = KeyRange::From(prefix.into());
+                let keys = tree.range(&from).take_while(|live| live.key().starts_with(from.start()));
+                *used += keys.map(|live| quota.cost(size_of_key(live))).sum::<u64>();
+            }
         }
         for claim in std::mem::take(&mut self.claims) {
             self.set_claim(tree, &claim, true);
@@ -238,7 +253,14 @@ impl Reader {
         let unused = |quota: &Quota| QuotaUsage { quota: Arc::new(quota.clone()), used: 0, reserved: 0 };
         quotas.usages = list.iter().map(unused).collect();
         quotas.usages.sort_by(|a, b| a.quota.prefix.cmp(&b.quota.prefix));
-        quotas.prefix_lengths = list.iter().map(|quota| quota.prefix.len()).collect();
+
+        quotas.by_prefix.clear();
+        for (at, usage) in quotas.usages.iter().enumerate() {
+            for prefix in usage.quota.covered_prefixes() {
+                quotas.by_prefix.entry(prefix.into()).or_default().push(at);
+            }
+        }
+        quotas.prefix_lengths = quotas.by_prefix.keys().map(Vec::len).collect();
         state.quotas = quotas.recounted(&state.tree);
     }
 

@@ -81,6 +81,29 @@ proptest! {
             }
         }
     }
+
+    #[test]
+    fn a_key_in_the_index_of_recipes_counts_once_towards_the_quota_of_its_subject(
+        prefix in "[aé.]{1,2}",
+        keys in prop::collection::btree_set(r"[aé.]{0,2}(\.folkmoot/recipes/)?[aé.]{1,2}", 40),
+    ) {
+        let quotas = Quota::parse_list(&format!("{prefix}:keys=100")).unwrap();
+        let mut fixture = StoreFixture::new(0);
+        let reader = fixture.store.reader();
+        reader.set_quotas(&quotas);
+
+        for key in &keys {
+            fixture.put(key, "");
+        }
+
+        let counts = |key: &&String| {
+            key.starts_with(&prefix) || key.replace(".folkmoot/recipes/", "").starts_with(&prefix)
+        };
+        let expected = keys.iter().filter(counts).count() as u64;
+        assert_eq!(reader.quota_usages()[0].used, expected);
+        reader.set_quotas(&quotas);
+        assert_eq!(reader.quota_usages()[0].used, expected, "after a recount");
+    }
 }
 
 #[test]
