@@ -66,11 +66,18 @@ impl Machine {
         Ok(Reply::Auth { revision: self.store.revision() })
     }
 
-    /// Confirms a login whose password was checked before the command entered the log. Changes no state.
-    pub(super) fn log_in(&self, login: Login, effects: &mut Vec<Effect>) -> Result<Reply, Error> {
+    /// Confirms a login whose password was checked before the command entered the log.
+    pub(super) fn log_in(&mut self, login: Login, effects: &mut Vec<Effect>) -> Result<Reply, Error> {
         if !self.auth.is_valid_login(&login.user, login.checked_at) {
             return Err(Error::AuthOldRevision);
         }
+
+        if let Some(next) = self.auth.with_active_until(&login.user, login.active_until) {
+            let user = next.user(&login.user).expect("a valid login has a user");
+            auth::rows::put_user(&login.user, user, &mut self.rows);
+            self.set_auth(next);
+        }
+
         let identity = Identity::new(login.user, self.auth.revision());
         effects.push(Effect::LoggedIn { token_hash: login.token_hash, identity });
         Ok(Reply::Auth { revision: self.store.revision() })

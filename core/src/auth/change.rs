@@ -149,7 +149,8 @@ impl Auth {
             true => PasswordHash::default(),
             false => password.cloned().ok_or(Error::NoPasswordUser)?,
         };
-        let user = User { password, no_password, roles: Vec::new(), since: self.revision + 1 };
+        let user =
+            User { password, no_password, roles: Vec::new(), since: self.revision + 1, active_until: 0 };
         entry.insert(Account { user: Arc::new(user), access: Arc::new(Access::default()) });
         Ok(true)
     }

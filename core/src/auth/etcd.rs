@@ -59,6 +59,7 @@ impl TryFrom<&EtcdAuth> for Auth {
                 no_password: options.is_some_and(|options| options.no_password),
                 roles: BTreeSet::from_iter(roles).into_iter().map(|role| role.as_str().into()).collect(),
                 since: 0,
+                active_until: 0,
             };
             let account = Account { user: Arc::new(user), access: Arc::default() };
             auth.accounts.insert(checked("user", name, USER_NAME_BYTES_MAX)?, account);

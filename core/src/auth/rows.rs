@@ -1,7 +1,7 @@
 //! Stores the auth state in the engine's `Sys` column family, under the keys `user/<name>`, `role/<name>` and `auth`.
 //!
 //! ```text
-//! user/…   since uv | no password u8 | password hash | count uv | role names…
+//! user/…   since uv | no password u8 | password hash | count uv | role names… | active until uv, unless it is 0
 //! role/…   count uv | (kind uv | key | range end)…
 //! auth     enabled u8 | auth revision uv | auth revision from which on logins are valid uv
 //! ```
@@ -33,7 +33,7 @@ pub fn is_auth_row(key: &[u8]) -> bool {
 pub fn put_changes(before: &Auth, after: &Auth, rows: &mut WriteBatch) {
     for (name, user) in after.users() {
         if before.user(name) != Some(user) {
-            rows.put(Family::Sys, &row_key(USER, name), &encode_user(user));
+            put_user(name, user, rows);
         }
     }
     for (name, _) in before.users().filter(|(name, _)| after.user(name).is_none()) {
@@ -52,6 +52,11 @@ pub fn put_changes(before: &Auth, after: &Auth, rows: &mut WriteBatch) {
     if head != encode_head(before) || needs_head(after) != needs_head(before) {
         rows.put(Family::Sys, AUTH, &head);
     }
+}
+
+/// Writes the row of one user.
+pub(crate) fn put_user(name: &str, user: &User, rows: &mut WriteBatch) {
+    rows.put(Family::Sys, &row_key(USER, name), &encode_user(user));
 }
 
 /// Returns whether the row `auth` must exist. It is written with the first user or role.
@@ -169,6 +174,9 @@ fn encode_user(user: &User) -> Vec<u8> {
     for role in &user.roles {
         put_bytes(&mut value, role.as_bytes());
     }
+    if user.active_until != 0 {
+        put_uv(&mut value, user.active_until);
+    }
     value
 }
 
@@ -181,7 +189,8 @@ fn read_user(mut value: Bytes) -> Option<User> {
         let role = get_bytes(&mut value)?;
         roles.push(std::str::from_utf8(&role).ok()?.into());
     }
-    roles.is_sorted().then_some(User { password, no_password, roles, since })
+    let active_until = if value.is_empty() { 0 } else { get_uv(&mut value)? };
+    roles.is_sorted().then_some(User { password, no_password, roles, since, active_until })
 }
 
 fn encode_role(role: &Role) -> Vec<u8> {
@@ -229,6 +238,7 @@ mod tests {
             no_password: false,
             roles: vec!["one".into(), "two".into()],
             since: 300,
+            active_until: 0,
         };
         let role = Role { permissions: vec![permission.clone(), permission] };
         let auth = Auth { enabled: true, revision: 300, logins_since: 299, ..Auth::default() };
@@ -248,9 +258,10 @@ mod tests {
             for length in 0..value.len() {
                 assert!(matches!(reads(&value[..length]), Err(Fatal::Damaged(_))), "{key:?} cut at {length}");
             }
-            let with_new_field = [value.as_slice(), &[9]].concat();
+            let with_new_field = [value.as_slice(), &[0, 9]].concat();
             assert_eq!(reads(&with_new_field).unwrap(), reads(&value).unwrap());
         }
+        let user = User { active_until: 1 << 31, ..user };
         assert_eq!(read_user(encode_user(&user).into()), Some(user));
         assert_eq!(read_role(encode_role(&role).into()), Some(role));
     }

@@ -67,6 +67,8 @@ pub struct User {
     pub roles: Vec<Arc<str>>,
     /// Auth revision at which the user was added or its password last changed. Older logins are invalid.
     pub since: u64,
+    /// Time by which all logins of an issuer's subject have expired, in seconds since 1970; 0 for other users.
+    pub active_until: u64,
 }
 
 impl User {
@@ -200,6 +202,16 @@ impl Auth {
     /// `checked_at`.
     pub fn is_valid_login(&self, user: &str, checked_at: u64) -> bool {
         self.enabled && self.user(user).is_some_and(|user| checked_at >= self.logins_valid_since(user))
+    }
+
+    /// Returns the state with a later [`User::active_until`]; `None` if nothing changes. The auth revision stays.
+    pub fn with_active_until(&self, name: &str, active_until: u64) -> Option<Self> {
+        if active_until <= self.user(name)?.active_until {
+            return None;
+        }
+        let mut next = self.clone();
+        Arc::make_mut(&mut next.accounts.get_mut(name)?.user).active_until = active_until;
+        Some(next)
     }
 
     /// Returns the lowest auth revision at which a login of `user` is still valid.

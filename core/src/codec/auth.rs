@@ -15,6 +15,9 @@ use crate::error::Fatal;
 const BASE64: GeneralPurpose =
     GeneralPurpose::new(&STANDARD, GeneralPurposeConfig::new().with_decode_allow_trailing_bits(true));
 
+/// Ends the user's name in a login, if another field follows. UTF-8 never contains this byte.
+const NAME_END: u8 = 0xff;
+
 /// A login whose password was checked.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Login {
@@ -24,6 +27,8 @@ pub struct Login {
     pub checked_at: u64,
     /// SHA-256 of the new token.
     pub token_hash: [u8; 32],
+    /// Raises the user's [`active_until`](crate::auth::User::active_until) to this time.
+    pub active_until: u64,
 }
 
 /// Encodes a `UserAdd` request. `hashed_password` must be set unless the user has no password; the plain password is
@@ -51,6 +56,10 @@ pub fn login(login: &Login) -> Command {
     body.put_u64_le(login.checked_at);
     body.put_slice(&login.token_hash);
     body.put_slice(login.user.as_bytes());
+    if login.active_until != 0 {
+        body.put_u8(NAME_END);
+        body.put_u64_le(login.active_until);
+    }
     Command::new(Kind::Login, body)
 }
 
@@ -60,8 +69,15 @@ pub fn decode_login(mut body: Bytes) -> Result<Login, Fatal> {
     let checked_at = body.try_get_u64_le().map_err(|_| unreadable())?;
     let mut token_hash = [0; 32];
     body.try_copy_to_slice(&mut token_hash).map_err(|_| unreadable())?;
-    let user = String::from_utf8(body.to_vec()).map_err(|_| unreadable())?;
-    Ok(Login { user, checked_at, token_hash })
+
+    let mut fields = body.splitn(2, |byte| *byte == NAME_END);
+    let name = fields.next().unwrap_or_default();
+    let user = String::from_utf8(name.to_vec()).map_err(|_| unreadable())?;
+    let active_until = match fields.next() {
+        Some(mut field) => field.try_get_u64_le().map_err(|_| unreadable())?,
+        None => 0,
+    };
+    Ok(Login { user, checked_at, token_hash, active_until })
 }
 
 /// Decodes a change of users, roles or permissions.
@@ -154,7 +170,8 @@ mod tests {
 
     #[test]
     fn a_login_round_trips_and_a_truncated_login_is_refused() {
-        let written = Login { user: "ann".into(), checked_at: 300, token_hash: [7; 32] };
+        let written =
+            Login { user: "ann".into(), checked_at: 300, token_hash: [7; 32], active_until: 0xff_ff };
         let body = login(&written).body;
         assert_eq!(decode_login(body.clone()).unwrap(), written);
         for length in 0..40 {

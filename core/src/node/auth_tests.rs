@@ -193,7 +193,7 @@ fn a_login_reaches_every_member_unless_the_user_has_changed() {
     let (mut cluster, leader) = settled();
     protect(&mut cluster, leader);
     let checked_at = cluster.hosts[leader].node().auth().revision();
-    let login = codec::auth::Login { user: "ann".into(), checked_at, token_hash: [7; 32] };
+    let login = codec::auth::Login { user: "ann".into(), checked_at, token_hash: [7; 32], active_until: 0 };
     assert!(result(&mut cluster, leader, codec::auth::login(&login)).is_ok());
     cluster.pass(SECOND);
     let identity = Identity::new("ann", checked_at);
@@ -203,6 +203,25 @@ fn a_login_reaches_every_member_unless_the_user_has_changed() {
     result(&mut cluster, leader, codec::auth::user_change_password(change).by(root)).unwrap();
     assert_eq!(result(&mut cluster, leader, codec::auth::login(&login)), Err(Error::AuthOldRevision));
     assert_eq!(cluster.hosts[leader].logins.len(), 1);
+}
+
+#[test]
+fn every_member_stores_the_latest_expiry_of_a_users_logins() {
+    let (mut cluster, leader) = settled();
+    protect(&mut cluster, leader);
+    let checked_at = cluster.hosts[leader].node().auth().revision();
+
+    for active_until in [600, 900, 300] {
+        let login = codec::auth::Login { user: "ann".into(), checked_at, token_hash: [7; 32], active_until };
+        result(&mut cluster, leader, codec::auth::login(&login)).unwrap();
+    }
+    cluster.pass(SECOND);
+
+    for host in &cluster.hosts {
+        let stored = crate::auth::rows::load(&*host.engine).unwrap();
+        assert_eq!(stored.user("ann").unwrap().active_until, 900);
+        assert_eq!(stored.revision(), checked_at);
+    }
 }
 
 #[test]

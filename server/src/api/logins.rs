@@ -130,7 +130,7 @@ impl pb::logins_server::Logins for Logins {
         }
 
         let authenticator = self.node.authenticator();
-        let _turn = authenticator.turn_for_logout(&identity.name).await;
+        let permit = authenticator.user_change_permit(&authenticator.tenant_of(&identity.name)).await;
         // An earlier logout may have ended this login during the wait.
         authenticator.check_user(&Caller::User(identity.clone())).map_err(status)?;
 
@@ -141,7 +141,7 @@ impl pb::logins_server::Logins for Logins {
         users.sort_by_key(|user| *user == identity.name);
         for user in users {
             let Some(origin) = authenticator.load().user(&user).and_then(Origin::of) else { continue };
-            user_changes::propose(&self.node, &Caller::Member, user_changes::end_logins(&user, &origin))
+            user_changes::propose_for_tenant(&self.node, &permit, user_changes::end_logins(&user, &origin))
                 .await?;
         }
         Ok(Response::new(pb::LogOutResponse {}))

@@ -3,18 +3,21 @@
 //! Invariant: a subject gets a login only once its user has exactly the roles of its token. Each step towards that
 //! follows from the replicated state, so any member completes the work of a login that was interrupted.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use folkmoot_core::auth::{Auth, Caller};
+use folkmoot_core::auth::{Auth, Caller, User};
 use folkmoot_core::codec;
 use folkmoot_core::command::Command;
 use folkmoot_core::error::Error;
 use tonic::{Code, Status};
 
+use super::auth_size;
 use super::user_changes::{self, role_exists};
 use crate::auth::Secret;
 use crate::auth::issuers::{Issuer, Refusal, Subject};
 use crate::auth::managed::{self, Origin};
+use crate::limits::RequestContext;
 use crate::log::LogThrottle;
 use crate::member::NodeHandle;
 use crate::wire::{CallError, status};
@@ -23,8 +26,10 @@ use crate::wire::{CallError, status};
 const LOGIN_SECONDS_MAX: i64 = 24 * 3600;
 /// Delay of each refusal. It slows a client that retries in a loop, and blocks no other client at its address.
 const REFUSAL_DELAY: Duration = Duration::from_millis(250);
-/// Time without activity after which a user may give its place to a new subject.
-const IDLE_TIME_MIN: Duration = Duration::from_secs(10 * 60);
+/// A user is idle this long after its last login has expired, so a pod whose next token is late keeps its place.
+const IDLE_AFTER_SECONDS: i64 = 10 * 60;
+/// The stored expiry is rounded up to this, because each change of it copies the table of users.
+const EXPIRY_STEP_SECONDS: u64 = 5 * 60;
 
 static REFUSAL_LINES: LogThrottle = LogThrottle::new(10, Duration::from_secs(60));
 static MISSING_ROLE_LINES: LogThrottle = LogThrottle::new(1, Duration::from_secs(60));
@@ -121,31 +126,48 @@ fn api_token_status(problem: &str) -> Status {
 
 /// Creates or completes the user of a subject, and logs it in. Changes no user if that is not needed.
 async fn log_in_subject(node: &NodeHandle, issuer: &Issuer, subject: &Subject) -> Result<Login, Status> {
-    let idle_time = |user: &str| node.authenticator().activity().idle_time(user);
-    let places =
-        Places { issuer: &issuer.settings.name, users_max: issuer.settings.max_users, idle_time: &idle_time };
-    let mut change_guard = None;
+    // The token is valid, so its tenant is charged for the log entries instead of the client's address.
+    RequestContext::with(|call| call.tenant = Some(Arc::clone(&subject.tenant)));
+
+    let now = jiff::Timestamp::now().as_second();
+    let memory_bytes = usize::try_from(node.limits().memory_bytes).unwrap_or(usize::MAX);
+    let mut places = Places {
+        issuer: &issuer.settings.name,
+        users_max: issuer.settings.max_users,
+        now,
+        is_crowded: false,
+    };
+    let mut permit = None;
 
     loop {
         check_enabled(node).await?;
         let state = node.authenticator().load();
         match next_step(&state, subject, &places)? {
             Step::LogIn(user) => {
-                drop(change_guard.take());
+                drop(permit.take());
                 if let Some(login) = start_login(node, &state, user, subject.expires_at).await? {
                     return Ok(login);
                 }
             }
-            // Decide again with the lock, because another login may make the same change meanwhile.
-            Step::Change(_) if change_guard.is_none() => change_guard = Some(issuer.user_change.lock().await),
-            Step::Change(command) => match user_changes::propose(node, &Caller::Member, command).await {
-                // These errors mean that another member has changed the state, which the next round reads.
-                Ok(_)
-                | Err(CallError::Request(
-                    Error::UserAlreadyExist | Error::UserNotFound | Error::RoleNotFound,
-                )) => {}
-                Err(error) => return Err(status(error)),
-            },
+            Step::Change(command) => {
+                let Some(held) = &permit else {
+                    // Decide again with the permit, because another login may make the same change meanwhile.
+                    permit = Some(node.authenticator().user_change_permit(&subject.tenant).await);
+                    places.is_crowded = auth_size::is_half_full(&node.authenticator().load(), memory_bytes);
+                    continue;
+                };
+
+                // One deletion for each new subject is enough to stop the growth.
+                places.is_crowded = false;
+                match user_changes::propose_for_tenant(node, held, command).await {
+                    // These errors mean that another member has changed the state, which the next round reads.
+                    Ok(_)
+                    | Err(CallError::Request(
+                        Error::UserAlreadyExist | Error::UserNotFound | Error::RoleNotFound,
+                    )) => {}
+                    Err(error) => return Err(status(error)),
+                }
+            }
         }
     }
 }
@@ -159,11 +181,15 @@ async fn start_login(
 ) -> Result<Option<Login>, CallError> {
     let ends_at = expires_at.min(jiff::Timestamp::now().as_second() + LOGIN_SECONDS_MAX);
     let (token, token_hash) = node.authenticator().new_ending_token(ends_at);
-    let login = codec::auth::Login { user: user.to_owned(), checked_at: state.revision(), token_hash };
+    let is_subject = managed::issuer_of(user).is_some();
+    let active_until =
+        if is_subject { ends_at.unsigned_abs().next_multiple_of(EXPIRY_STEP_SECONDS) } else { 0 };
+    let login =
+        codec::auth::Login { user: user.to_owned(), checked_at: state.revision(), token_hash, active_until };
 
     match node.propose(&Caller::Anonymous, codec::auth::login(&login)).await {
         Ok(_) => {
-            node.authenticator().activity().used(&user.into());
+            node.authenticator().used_tokens().record(&user.into());
             Ok(Some(Login { user: login.user, token, revision: node.reader().revision() }))
         }
         Err(CallError::Request(Error::AuthOldRevision)) => Ok(None),
@@ -180,16 +206,21 @@ enum Step<'a> {
 /// The room for the users of one issuer.
 struct Places<'a> {
     issuer: &'a str,
+    /// The limit for each tenant.
     users_max: usize,
-    idle_time: &'a (dyn Fn(&str) -> Duration + Sync),
+    /// Seconds since 1970.
+    now: i64,
+    /// Whether a new subject replaces an idle user of any tenant, so that idle users never fill the memory.
+    is_crowded: bool,
 }
 
 /// Returns the next step towards a login of `subject`.
 fn next_step<'a>(state: &Auth, subject: &'a Subject, places: &Places<'_>) -> Result<Step<'a>, Status> {
     let roles = existing_roles(state, subject)?;
     let own_user = subject.names.iter().find_map(|name| {
-        let user = state.user(name).filter(|user| Origin::of(user).as_ref() == Some(&subject.origin))?;
-        Some((name, user))
+        let user = state.user(name)?;
+        let Origin::Subject { fingerprint, .. } = Origin::of(user)? else { return None };
+        (fingerprint == subject.fingerprint).then_some((name, user))
     });
     let Some((name, user)) = own_user else { return new_user(state, subject, places).map(Step::Change) };
 
@@ -228,28 +259,56 @@ fn new_user(state: &Auth, subject: &Subject, places: &Places<'_>) -> Result<Comm
         )));
     };
 
-    let Places { issuer, users_max, idle_time } = *places;
-    let prefix = format!("{issuer}:");
-    let names = state.users().map(|(name, _)| name);
+    let Places { issuer, users_max, now, is_crowded } = *places;
     let of_issuer: Vec<_> =
-        names.filter(|name| name.starts_with(&prefix) && managed::is_managed(state, name)).collect();
-    if of_issuer.len() < users_max {
-        return Ok(user_changes::add_managed(free_name, &subject.origin));
+        state.users().filter(|(name, _)| managed::issuer_of(name) == Some(issuer)).collect();
+    let of_tenant: Vec<_> =
+        of_issuer.iter().copied().filter(|(_, user)| has_same_tenant(user, subject)).collect();
+
+    if of_tenant.len() >= users_max {
+        // A place may become free, so the client should try again.
+        return longest_idle(&of_tenant, now).map(user_changes::delete).ok_or_else(|| {
+            Status::unavailable(format!(
+                "folkmoot: authentication failed: too many active users have these roles, raise the limit in \
+                 --issuers-file; tenant={:?} max-users={users_max}",
+                subject.tenant
+            ))
+        });
+    }
+    if is_crowded && let Some(name) = longest_idle(&of_issuer, now) {
+        return Ok(user_changes::delete(name));
     }
 
-    match of_issuer.into_iter().max_by_key(|name| idle_time(name)) {
-        Some(name) if idle_time(name) >= IDLE_TIME_MIN => Ok(user_changes::delete(name)),
-        // A place may become free, so the client should try again.
-        _ => Err(Status::unavailable(format!(
-            "folkmoot: authentication failed: the issuer has too many active users, raise its limit in \
-             --issuers-file; issuer={issuer} max-users={users_max}"
-        ))),
-    }
+    let origin = Origin::Subject {
+        fingerprint: subject.fingerprint.clone(),
+        tenant: subject.tenant.to_string(),
+        created_at: now,
+    };
+    Ok(user_changes::add_managed(free_name, &origin))
+}
+
+fn has_same_tenant(user: &User, subject: &Subject) -> bool {
+    // The roles rule out most users without parsing their origins. They aren't enough, because a new user lacks some.
+    user.roles.iter().all(|role| subject.roles.contains(&**role))
+        && matches!(Origin::of(user), Some(Origin::Subject { tenant, .. }) if *tenant == *subject.tenant)
+}
+
+/// Returns the subject's user that has been idle longest. Streams end with their login, so it has none on any member.
+fn longest_idle<'a>(users: &[(&'a Arc<str>, &User)], now: i64) -> Option<&'a str> {
+    let cutoff = now - IDLE_AFTER_SECONDS;
+    let is_idle = |user: &User| {
+        // A new user has no login yet.
+        user.active_until.cast_signed() <= cutoff
+            && matches!(Origin::of(user), Some(Origin::Subject { created_at, .. }) if created_at <= cutoff)
+    };
+    let &(name, _) =
+        users.iter().filter(|(_, user)| is_idle(user)).min_by_key(|(_, user)| user.active_until)?;
+    Some(name)
 }
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
+    use std::collections::{BTreeMap, BTreeSet};
 
     use folkmoot_core::auth::Change;
     use proptest::prelude::*;
@@ -265,7 +324,8 @@ mod tests {
         let fingerprint = format!("{number}{}", roles.concat());
         Subject {
             names: [format!("k8s:{number}"), format!("k8s:{number}#{fingerprint}")],
-            origin: Origin::Subject { fingerprint },
+            fingerprint,
+            tenant: roles.concat().into(),
             roles: roles.iter().map(|role| role.to_string()).collect(),
             expires_at: 0,
         }
@@ -285,9 +345,9 @@ mod tests {
         state: &mut Auth,
         subject: &Subject,
         steps: usize,
-        idle: Duration,
+        now: i64,
     ) -> Result<Option<String>, Status> {
-        let places = Places { issuer: "k8s", users_max: USERS_MAX, idle_time: &|_| idle };
+        let places = Places { issuer: "k8s", users_max: USERS_MAX, now, is_crowded: false };
         for _ in 0..steps {
             let command = match next_step(state, subject, &places)? {
                 Step::LogIn(user) => return Ok(Some(user.to_owned())),
@@ -304,28 +364,77 @@ mod tests {
     proptest! {
         #[test]
         fn interrupted_logins_give_each_subject_exactly_its_roles_within_the_limit(
-            logins in prop::collection::vec((0..3u8, prop::sample::subsequence(&ROLES, 1..=3), 1..=STEPS_MAX), 1..30),
+            logins in prop::collection::vec((0..6u8, prop::sample::subsequence(&ROLES, 1..=3), 1..=STEPS_MAX), 1..30),
         ) {
             let mut state = first_state();
+            let mut now = 0;
             for (number, roles, steps) in logins {
+                now += IDLE_AFTER_SECONDS;
                 let subject = subject(number, &roles);
-                match advance(&mut state, &subject, steps, IDLE_TIME_MIN).unwrap() {
+                match advance(&mut state, &subject, steps, now).unwrap() {
                     Some(user) => {
                         let granted = state.user(&user).unwrap().roles.iter().map(|role| role.to_string());
-                        prop_assert_eq!(BTreeSet::from_iter(granted), subject.roles);
+                        prop_assert_eq!(BTreeSet::from_iter(granted), subject.roles.clone());
                     }
                     None => prop_assert!(steps < STEPS_MAX),
                 }
-                prop_assert!(state.users().count() <= USERS_MAX + 1);
+                prop_assert!(state.users().filter(|(_, user)| has_same_tenant(user, &subject)).count() <= USERS_MAX);
                 prop_assert!(state.user(LOCAL_USER).unwrap().roles.is_empty());
+            }
+        }
+
+        #[test]
+        fn only_a_tenants_own_active_users_refuse_a_login_and_only_its_idle_ones_are_replaced(
+            logins in prop::collection::vec((0..8u8, 1..=ROLES.len(), 0..400i64, 1..3600i64), 60),
+        ) {
+            let mut state = first_state();
+            let mut now = 0;
+            // The subject of each user, and the time at which it becomes idle.
+            let mut model = BTreeMap::<String, (Subject, i64)>::new();
+            for (number, role_count, pause, lifetime) in logins {
+                now += pause;
+                let subject = subject(number, &ROLES[..role_count]);
+                let is_rival = |other: &Subject| other.tenant == subject.tenant && other.names != subject.names;
+                let rivals = model.values().filter(|(other, idle_at)| is_rival(other) && *idle_at > now).count();
+
+                let result = advance(&mut state, &subject, STEPS_MAX, now);
+
+                prop_assert_eq!(result.is_ok(), rivals < USERS_MAX);
+                for (_, (replaced, idle_at)) in model.iter().filter(|(name, _)| state.user(name).is_none()) {
+                    prop_assert!(is_rival(replaced) && *idle_at <= now);
+                }
+
+                model.retain(|name, _| state.user(name).is_some());
+                if let Ok(Some(user)) = result {
+                    let expiry = now + lifetime;
+                    state = state.with_active_until(&user, expiry.unsigned_abs()).unwrap_or(state);
+                    let (_, idle_at) = model.entry(user).or_insert((subject, 0));
+                    *idle_at = (expiry + IDLE_AFTER_SECONDS).max(*idle_at);
+                }
             }
         }
     }
 
     #[test]
-    fn a_new_subject_does_not_replace_an_active_one() {
+    fn another_tenants_user_is_replaced_only_if_it_is_idle_and_memory_is_short() {
         let mut state = first_state();
-        let mut log_in = |number| advance(&mut state, &subject(number, &ROLES), STEPS_MAX, Duration::ZERO);
+        advance(&mut state, &subject(1, &["a"]), STEPS_MAX, 0).unwrap();
+
+        let is_replaced = |now, is_crowded| {
+            let places = Places { issuer: "k8s", users_max: USERS_MAX, now, is_crowded };
+            new_user(&state, &subject(2, &["b"]), &places).unwrap().body == user_changes::delete("k8s:1").body
+        };
+
+        assert!(is_replaced(IDLE_AFTER_SECONDS, true));
+        assert!(!is_replaced(IDLE_AFTER_SECONDS, false));
+        assert!(!is_replaced(IDLE_AFTER_SECONDS - 1, true));
+    }
+
+    #[test]
+    fn a_new_subject_does_not_replace_one_that_is_about_to_log_in() {
+        let mut state = first_state();
+        let mut log_in =
+            |number| advance(&mut state, &subject(number, &ROLES), STEPS_MAX, IDLE_AFTER_SECONDS);
         for number in 0..USERS_MAX as u8 {
             log_in(number).unwrap();
         }

@@ -9,6 +9,7 @@ use folkmoot_proto::etcdserverpb as pb;
 use tonic::Status;
 
 use super::auth_size;
+use crate::auth::UserChangePermit;
 use crate::auth::managed::{Origin, is_managed};
 use crate::limits::despite_cancellation;
 use crate::member::NodeHandle;
@@ -27,6 +28,21 @@ pub async fn propose(node: &NodeHandle, caller: &Caller, command: Command) -> Re
         let memory_bytes = usize::try_from(node.limits().memory_bytes).unwrap_or(usize::MAX);
         auth_size::check(&node.authenticator().load(), &command, memory_bytes)?;
         node.propose(&caller, command).await
+    })
+    .await
+}
+
+/// Proposes a change for a login or logout. A client can't free its tenant's permit early by cancelling the call.
+pub async fn propose_for_tenant(
+    node: &NodeHandle,
+    permit: &UserChangePermit,
+    command: Command,
+) -> Result<Reply, CallError> {
+    let node = node.clone();
+    let permit = permit.clone();
+    despite_cancellation(async move {
+        let _held = permit;
+        propose(&node, &Caller::Member, command).await
     })
     .await
 }

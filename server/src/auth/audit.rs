@@ -13,7 +13,7 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use crossbeam_channel::{Receiver, Sender, unbounded};
-use folkmoot_core::auth::{Call, Caller, Change};
+use folkmoot_core::auth::{AuthReader, Call, Caller, Change};
 use folkmoot_core::cluster::Member;
 use folkmoot_core::codec;
 use folkmoot_core::command::{Command, Kind};
@@ -27,6 +27,7 @@ use serde_json::{Map, Value, json};
 use tonic::{Code, Status};
 
 use super::audit_retention::keep_shares;
+use super::managed::tenant_of;
 use crate::config::LogRotation;
 use crate::limits::{Client, Owner, Shares};
 use crate::log::{LogThrottle, RotatedFile, timestamp};
@@ -50,6 +51,7 @@ const ABOUT_MEMBER: &str = "about-member";
 
 /// The audit log of a member.
 pub struct Audit {
+    auth: AuthReader,
     lines: Sender<Line>,
     counters: Arc<Counters>,
     /// Rate-limits lines about denied requests, which could otherwise rotate everything else out of the log.
@@ -313,7 +315,7 @@ impl Audit {
     ///
     /// # Errors
     /// Returns any I/O error.
-    pub fn open(path: &Path) -> io::Result<Self> {
+    pub fn open(path: &Path, auth: AuthReader) -> io::Result<Self> {
         let rotation = LogRotation { max_backups: Some(OLD_FILES_MAX), ..LogRotation::default() };
         let file = RotatedFile::open_with(path, rotation, keep_shares)?;
 
@@ -325,7 +327,7 @@ impl Audit {
             .spawn(move || write_lines(&file, &queue, &shared))?;
 
         let denials = LogThrottle::new(DENIALS_PER_MINUTE_MAX, Duration::from_secs(60));
-        Ok(Self { lines, counters, denials, denial_shares: Mutex::default() })
+        Ok(Self { auth, lines, counters, denials, denial_shares: Mutex::default() })
     }
 
     /// Records `decision`, with the address and certificate of the client that made the current call.
@@ -339,7 +341,7 @@ impl Audit {
         };
 
         let owner = match caller {
-            Caller::User(identity) => Owner::User(Arc::clone(&identity.name)),
+            Caller::User(identity) => Owner::User(tenant_of(&self.auth, &identity.name)),
             Caller::Anonymous | Caller::Member => Owner::current(),
         };
         // A client can cause denials at any rate, which would rotate all other lines out of the log. So they are
@@ -355,6 +357,11 @@ impl Audit {
         let certificate = client.as_ref().and_then(|client| client.certificate());
         let certificate = certificate.map(|certificate| show(certificate.subject().as_bytes()));
 
+        let shared_tenant = match (caller, &owner) {
+            (Caller::User(identity), Owner::User(tenant)) if *tenant != identity.name => Some(&**tenant),
+            _ => None,
+        };
+
         let Decision { method, about: mut fields, error, is_uncertain, revision } = decision;
         for (name, value) in [
             ("time", Some(timestamp(SystemTime::now()).into())),
@@ -362,6 +369,7 @@ impl Audit {
             // Omitted if the outcome is unknown.
             ("allowed", (!is_uncertain).then(|| error.is_none().into())),
             ("user", user.map(Value::from)),
+            ("tenant", shared_tenant.map(Value::from)),
             ("automatic", (*caller == Caller::Member).then_some(true.into())),
             ("certificate", certificate.map(Value::from)),
             ("address", address.map(Value::from)),
@@ -445,7 +453,7 @@ mod tests {
     fn lines_of<const N: usize>(decisions: [(Caller, Decision); N]) -> Vec<Value> {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("audit.log");
-        let audit = Audit::open(&path).unwrap();
+        let audit = Audit::open(&path, AuthReader::new(Arc::default())).unwrap();
         let count = decisions.iter().filter(|(caller, _)| *caller != Caller::Member).count();
         decisions.into_iter().for_each(|(caller, decision)| audit.record(&caller, decision));
         loop {

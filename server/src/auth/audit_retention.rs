@@ -28,6 +28,7 @@ const OWNER_ONLY_MODE: u32 = 0o600;
 
 // JSON escapes the quotes within a text, so a caller cannot forge these patterns. A parser would be too slow for a flood.
 static USER: LazyLock<Finder<'_>> = LazyLock::new(|| Finder::new(r#""user":"#));
+static TENANT: LazyLock<Finder<'_>> = LazyLock::new(|| Finder::new(r#""tenant":"#));
 static ADDRESS: LazyLock<Finder<'_>> = LazyLock::new(|| Finder::new(r#""address":"#));
 static REVISION: LazyLock<Finder<'_>> = LazyLock::new(|| Finder::new(r#""revision":"#));
 
@@ -40,9 +41,9 @@ struct Account {
 }
 
 impl Account {
-    /// Returns the account of a line: its user, or else its network. A line with a revision counts as a write.
+    /// Returns the account of a line: its tenant or user, or else its network. A line with a revision counts as a write.
     fn of(line: &[u8]) -> Self {
-        let owner = match text_field(line, &USER) {
+        let owner = match text_field(line, &TENANT).or_else(|| text_field(line, &USER)) {
             Some(user) => Owner::User(user.into()),
             None => {
                 let peer = text_field(line, &ADDRESS).and_then(|text| text.parse::<SocketAddr>().ok());

@@ -3,13 +3,12 @@
 //! A managed user is an ordinary user with an [`Origin`] in place of its password hash. That text is no bcrypt hash, so
 //! it matches no password, also in an older release and in etcd.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashSet;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
-use folkmoot_core::auth::{Auth, User};
+use folkmoot_core::auth::{Auth, AuthReader, User};
 use parking_lot::Mutex;
 use rand::distr::{Alphanumeric, SampleString as _};
 use serde::{Deserialize, Serialize};
@@ -38,6 +37,12 @@ pub enum Origin {
     Subject {
         /// Hash of the issuer's URL, the claim `sub` and the roles.
         fingerprint: String,
+        /// See [`tenant_of`]. Empty for the users in older backups.
+        #[serde(default)]
+        tenant: String,
+        /// Time of the user's creation, in seconds since 1970.
+        #[serde(default)]
+        created_at: i64,
     },
     /// An API token.
     Token {
@@ -71,6 +76,20 @@ pub fn is_managed(state: &Auth, name: &str) -> bool {
 /// Returns the name of the issuer that a managed user belongs to; `None` for the user of an API token.
 pub fn issuer_of(user: &str) -> Option<&str> {
     user.split_once(':').map(|(issuer, _)| issuer).filter(|issuer| *issuer != TOKEN_LOGIN)
+}
+
+/// Returns the tenant that is charged for what a user consumes (decision 83).
+///
+/// A team can create any number of subjects, so all subjects with the same issuer and roles are one tenant. Only an
+/// operator creates other users, and each is a tenant of its own.
+pub fn tenant_of(auth: &AuthReader, user: &Arc<str>) -> Arc<str> {
+    if issuer_of(user).is_some()
+        && let Some(Origin::Subject { tenant, .. }) = auth.load().user(user).and_then(Origin::of)
+        && !tenant.is_empty()
+    {
+        return tenant.into();
+    }
+    Arc::clone(user)
 }
 
 /// Returns the further users that the subject `name` has for other sets of roles.
@@ -118,45 +137,20 @@ pub fn token_user(name: &str) -> String {
     format!("{TOKEN_USER_PREFIX}{name}")
 }
 
-/// The activity of managed users since this member's start.
-pub struct Activity {
-    started: Instant,
-    /// The latest login at any member, or request at this one.
-    latest: Mutex<HashMap<Arc<str>, Instant>>,
-    /// Users of API tokens with a request at this member that the store may not record yet.
-    used_tokens: Mutex<HashSet<Arc<str>>>,
-}
+/// The users of API tokens with a request at this member that the store may not record yet.
+#[derive(Default)]
+pub struct UsedTokens(Mutex<HashSet<Arc<str>>>);
 
-impl Activity {
-    pub(super) fn new() -> Self {
-        Self { started: Instant::now(), latest: Mutex::default(), used_tokens: Mutex::default() }
-    }
-
-    /// Records a login from the log. It does not count as the use of a token, because a restart applies it again.
-    pub(super) fn logged_in(&self, user: &Arc<str>) {
-        self.latest.lock().insert(Arc::clone(user), Instant::now());
-    }
-
-    /// Records a request at this member.
-    pub fn used(&self, user: &Arc<str>) {
-        self.latest.lock().insert(Arc::clone(user), Instant::now());
+impl UsedTokens {
+    /// Records a managed user's request.
+    pub fn record(&self, user: &Arc<str>) {
         if user.starts_with(TOKEN_USER_PREFIX) {
-            self.used_tokens.lock().insert(Arc::clone(user));
+            self.0.lock().insert(Arc::clone(user));
         }
     }
 
-    /// Returns the time since a user's latest activity, or else since this member's start.
-    pub fn idle_time(&self, user: &str) -> Duration {
-        self.latest.lock().get(user).unwrap_or(&self.started).elapsed()
-    }
-
-    /// Returns the users of the API tokens that were used since the previous call.
-    pub fn take_used_tokens(&self) -> HashSet<Arc<str>> {
-        std::mem::take(&mut self.used_tokens.lock())
-    }
-
-    /// Drops the records of deleted users.
-    pub(super) fn retain_users_of(&self, state: &Auth) {
-        self.latest.lock().retain(|user, _| state.user(user).is_some());
+    /// Returns the users that were recorded since the previous call.
+    pub fn take(&self) -> HashSet<Arc<str>> {
+        std::mem::take(&mut self.0.lock())
     }
 }

@@ -32,12 +32,13 @@ use folkmoot_core::auth::{Auth, AuthReader, Call, Caller, Identity};
 use folkmoot_core::error::Error;
 use folkmoot_core::mvcc::TxnRequest;
 use folkmoot_core::types::{ClusterId, LeaseId};
+use folkmoot_shares::{FairQueue, Permit, Width};
 use http::HeaderMap;
 use sha2::{Digest as _, Sha256};
 use tokio::sync::watch;
 
 use crate::config::Config;
-use crate::limits::Client;
+use crate::limits::{Client, Owner};
 use crate::wire::CallError;
 
 pub use audit::{Audit, Decision, revision_of};
@@ -45,7 +46,7 @@ pub use client_secret::client_id;
 use issuers::Issuer;
 #[doc(hidden)]
 pub use jwt::{Algorithm, Jwt};
-use managed::{Activity, is_managed};
+use managed::{UsedTokens, is_managed};
 pub use options::AuthTokenError;
 #[doc(hidden)]
 pub use options::JwtOptions;
@@ -59,9 +60,14 @@ const TOKEN_HEADERS: [&str; 2] = ["token", "authorization"];
 const GATEWAY_HEADER: &str = "grpcgateway-accept";
 /// An auth revision that is older than every user.
 const REVISION_BEFORE_USERS: u64 = 1;
+/// An operator's change of users waits for at most this many logins and logouts.
+const TENANTS_CHANGING_USERS_MAX: usize = 4;
 
 /// SHA-256 of a simple token.
 pub type TokenHash = [u8; 32];
+
+/// Lets its holder change one tenant's users.
+pub type UserChangePermit = Arc<Permit<Owner>>;
 
 /// Checks credentials and issues tokens.
 pub struct Authenticator {
@@ -71,9 +77,9 @@ pub struct Authenticator {
     /// Signs the tokens of users with a password, if `--auth-token` selects that.
     jwt: Option<Jwt>,
     issuers: OnceLock<Vec<Arc<Issuer>>>,
-    activity: Activity,
-    /// Held during the logout of a user that belongs to none of `issuers`.
-    other_logout: tokio::sync::Mutex<()>,
+    used_tokens: UsedTokens,
+    /// Admits one login or logout of each tenant to change users.
+    user_changes: FairQueue<Owner>,
     passwords: Passwords,
     /// Whether a client certificate authenticates the user named by its common name.
     by_certificate: bool,
@@ -131,7 +137,8 @@ impl Authenticator {
         };
 
         let open = |path: &Path| {
-            Audit::open(path).map_err(|source| AuthTokenError::Audit { path: path.into(), source })
+            Audit::open(path, auth.clone())
+                .map_err(|source| AuthTokenError::Audit { path: path.into(), source })
         };
         let audit = config.audit_log.as_deref().map(open).transpose()?;
 
@@ -140,8 +147,8 @@ impl Authenticator {
             tokens: Tokens::new(config.auth_token_ttl),
             jwt,
             issuers: OnceLock::new(),
-            activity: Activity::new(),
-            other_logout: tokio::sync::Mutex::default(),
+            used_tokens: UsedTokens::default(),
+            user_changes: FairQueue::new(Width { subject: 1, owner: 1, all: TENANTS_CHANGING_USERS_MAX }),
             passwords: Passwords::new(config.bcrypt_cost, &config.limits),
             by_certificate: config.client_tls.client_cert_auth,
             changes: watch::Sender::new(()),
@@ -185,15 +192,19 @@ impl Authenticator {
         self.issuers().iter().find(|issuer| issuer.settings.name == name)
     }
 
-    /// Waits until a managed user may propose its logout. Many logouts then delay only the users of the same issuer.
-    pub async fn turn_for_logout(&self, user: &str) -> tokio::sync::MutexGuard<'_, ()> {
-        let issuer = managed::issuer_of(user).and_then(|name| self.issuer(name));
-        issuer.map_or(&self.other_logout, |issuer| &issuer.user_change).lock().await
+    /// Returns the tenant that is charged for what a user consumes.
+    pub fn tenant_of(&self, user: &Arc<str>) -> Arc<str> {
+        managed::tenant_of(&self.auth, user)
     }
 
-    /// Returns the activity of managed users.
-    pub fn activity(&self) -> &Activity {
-        &self.activity
+    /// Waits until a login or logout may change a tenant's users. A flood of them delays only that tenant.
+    pub async fn user_change_permit(&self, tenant: &Arc<str>) -> UserChangePermit {
+        Arc::new(self.user_changes.acquire(&Owner::User(Arc::clone(tenant)), "").await)
+    }
+
+    /// Returns the API tokens that were used recently.
+    pub fn used_tokens(&self) -> &UsedTokens {
+        &self.used_tokens
     }
 
     /// Returns the password hasher.
@@ -209,7 +220,6 @@ impl Authenticator {
     /// Wakes the watch streams, so that they cancel any watch whose permission was revoked.
     pub fn changed(&self) {
         self.changes.send_replace(());
-        self.activity.retain_users_of(&self.load());
     }
 
     /// Returns a receiver that is notified of each change to users, roles or permissions.
@@ -219,10 +229,8 @@ impl Authenticator {
 
     /// Registers a simple token once its login entry has been applied.
     pub fn logged_in(&self, token_hash: TokenHash, identity: Identity) {
-        if is_managed(&self.load(), &identity.name) {
-            self.activity.logged_in(&identity.name);
-        }
-        self.tokens.insert(token_hash, identity);
+        let tenant = self.tenant_of(&identity.name);
+        self.tokens.insert(token_hash, identity, tenant);
     }
 
     /// Identifies the caller from the request's token or the current connection's client certificate. While
@@ -294,7 +302,7 @@ impl Authenticator {
             if managed::issuer_of(&identity.name).is_some_and(|name| self.issuer(name).is_none()) {
                 return Err(Error::InvalidAuthToken.into());
             }
-            self.activity.used(&identity.name);
+            self.used_tokens.record(&identity.name);
         }
         Ok(identity)
     }

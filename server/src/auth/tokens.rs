@@ -9,6 +9,7 @@
 //! The token of a managed user also states a fixed end, which no use extends.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use folkmoot_core::auth::Identity;
@@ -18,7 +19,8 @@ use sha2::{Digest as _, Sha256};
 
 use super::TokenHash;
 
-/// Capacity of each of the two token tables. If there are more logins than this within one TTL, tokens expire early.
+/// Capacity of each of the two token tables. With more logins than this within one TTL, the unused tokens of the tenants
+/// with the most logins expire early.
 const TOKENS_MAX: usize = 500_000;
 /// Length of the random part of a token in characters, which gives 190 bits of randomness.
 const RANDOM_CHARS: usize = 32;
@@ -38,10 +40,12 @@ struct Tables {
     recent: HashMap<TokenHash, Entry>,
     older: HashMap<TokenHash, Entry>,
     started: Instant,
+    capacity: usize,
 }
 
 struct Entry {
     identity: Identity,
+    tenant: Arc<str>,
     used: Instant,
     /// Whether `used` is the time of a request. If not, it is the time at which the login was applied.
     was_presented: bool,
@@ -50,7 +54,12 @@ struct Entry {
 impl Tokens {
     /// Creates an empty table whose tokens expire after `ttl` without a request.
     pub fn new(ttl: Duration) -> Self {
-        let tables = Tables { recent: HashMap::new(), older: HashMap::new(), started: Instant::now() };
+        let tables = Tables {
+            recent: HashMap::new(),
+            older: HashMap::new(),
+            started: Instant::now(),
+            capacity: TOKENS_MAX,
+        };
         Self { ttl, tables: Mutex::new(tables) }
     }
 
@@ -67,9 +76,13 @@ impl Tokens {
     }
 
     /// Adds the token of a login.
-    pub fn insert(&self, hash: TokenHash, identity: Identity) {
+    pub fn insert(&self, hash: TokenHash, identity: Identity, tenant: Arc<str>) {
         let now = Instant::now();
-        self.tables.lock().insert(hash, Entry { identity, used: now, was_presented: false }, self.ttl);
+        self.tables.lock().insert(
+            hash,
+            Entry { identity, tenant, used: now, was_presented: false },
+            self.ttl,
+        );
     }
 
     /// Returns the user of a token and extends its life; `None` if the token is unknown or expired.
@@ -98,8 +111,9 @@ impl Tokens {
         }
 
         // A token in use moves to `recent`, so that it survives the next change of generations.
-        let identity = tables.older.remove(hash).filter(is_live)?.identity;
-        tables.insert(*hash, Entry { identity: identity.clone(), used: now, was_presented: true }, self.ttl);
+        let entry = tables.older.remove(hash).filter(is_live)?;
+        let identity = entry.identity.clone();
+        tables.insert(*hash, Entry { used: now, was_presented: true, ..entry }, self.ttl);
         Some(identity)
     }
 }
@@ -127,14 +141,27 @@ fn now_millis() -> u128 {
 }
 
 impl Tables {
-    /// Adds a token to `recent`. If that table is full or a TTL old, it first replaces `older`, whose tokens are
-    /// dropped.
+    /// Adds a token to `recent`. If that table is full or a TTL old, it first replaces `older`.
     fn insert(&mut self, hash: TokenHash, entry: Entry, ttl: Duration) {
-        if entry.used.duration_since(self.started) >= ttl || self.recent.len() >= TOKENS_MAX {
-            self.older = std::mem::take(&mut self.recent);
-            self.started = entry.used;
+        let now = entry.used;
+        if now.duration_since(self.started) >= ttl || self.recent.len() >= self.capacity {
+            std::mem::swap(&mut self.recent, &mut self.older);
+            self.started = now;
+            self.recent.retain(|_, entry| now.duration_since(entry.used) < ttl);
+            self.evict_heavy_tenants();
+            self.recent.shrink_to_fit();
         }
         self.recent.insert(hash, entry);
+    }
+
+    /// Leaves `recent` at most half full, by dropping the tokens of each tenant with more than an equal share of that.
+    fn evict_heavy_tenants(&mut self) {
+        let mut counts = HashMap::<Arc<str>, usize>::new();
+        for entry in self.recent.values() {
+            *counts.entry(Arc::clone(&entry.tenant)).or_default() += 1;
+        }
+        let share = self.capacity / 2 / counts.len().max(1);
+        self.recent.retain(|_, entry| counts[&entry.tenant] <= share);
     }
 }
 
@@ -151,7 +178,7 @@ mod tests {
     #[test]
     fn using_a_token_extends_its_lifetime() {
         let tokens = Tokens::new(TTL);
-        tokens.insert([1; 32], identity("ann"));
+        tokens.insert([1; 32], identity("ann"), "ann".into());
         let start = Instant::now();
         for round in 1..10 {
             let now = start + TTL * round - Duration::from_secs(u64::from(round));
@@ -165,16 +192,32 @@ mod tests {
     fn an_issued_token_is_valid_and_names_no_log_index_to_etcd() {
         let tokens = Tokens::new(TTL);
         let (token, hash) = tokens.issue(None);
-        tokens.insert(hash, identity("ann"));
+        tokens.insert(hash, identity("ann"), "ann".into());
         assert_eq!(tokens.find(&token), Some(identity("ann")));
         assert_ne!(token.split('.').count(), 2);
+    }
+
+    #[test]
+    fn a_flood_of_logins_evicts_only_the_tokens_of_its_tenant() {
+        const CAPACITY: usize = 16;
+        let tokens = Tokens::new(TTL);
+        tokens.tables.lock().capacity = CAPACITY;
+        tokens.insert([0; 32], identity("ann"), "pay".into());
+
+        for number in 1..=u8::MAX {
+            tokens.insert([number; 32], identity(&number.to_string()), "shop".into());
+        }
+
+        assert_eq!(tokens.find_at(&[0; 32], Instant::now(), || true), Some(identity("ann")));
+        let tables = tokens.tables.lock();
+        assert!(tables.recent.len() + tables.older.len() <= 2 * CAPACITY);
     }
 
     #[test]
     fn expired_tokens_are_evicted() {
         let tokens = Tokens::new(Duration::ZERO);
         for number in 0..100 {
-            tokens.insert([number; 32], identity("ann"));
+            tokens.insert([number; 32], identity("ann"), "ann".into());
         }
         let tables = tokens.tables.lock();
         assert!(tables.recent.len() + tables.older.len() <= 2);

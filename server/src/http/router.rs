@@ -397,6 +397,10 @@ impl Services {
             RequestContext::with(|call| {
                 call.usage().user.get_or_init(|| Arc::clone(&identity.name));
                 call.user = Some(Arc::clone(&identity.name));
+
+                let tenant = authenticator.tenant_of(&identity.name);
+                call.usage().tenant.get_or_init(|| Arc::clone(&tenant));
+                call.tenant = Some(tenant);
             });
         } else if caller == Err(CallError::Request(Error::InvalidAuthToken)) {
             let method_name = request.uri().path().rsplit('/').next().unwrap_or("");

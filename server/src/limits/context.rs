@@ -38,6 +38,8 @@ pub struct RequestContext {
     pub(super) turn: Option<Arc<QueuePermit>>,
     /// The authenticated user.
     pub user: Option<Arc<str>>,
+    /// The tenant that is charged for the request, once its credentials are verified.
+    pub tenant: Option<Arc<str>>,
     /// The encoded request, for log lines; empty unless it belongs to the `KV` service.
     pub request: Bytes,
     /// Memory of the decoded request, until the response begins.
@@ -74,6 +76,7 @@ impl RequestContext {
             permit,
             turn: None,
             user: None,
+            tenant: None,
             request: Bytes::new(),
             charge: None,
             headers_charge: None,

@@ -13,7 +13,7 @@ use super::usage::Usage;
 /// The holder of a share.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Owner {
-    /// An authenticated user, with all its connections.
+    /// An authenticated tenant with all its connections: one user, or an issuer's subjects with the same roles.
     User(Arc<str>),
     /// The clients of one address that have not logged in; `None` for Unix sockets and the member itself.
     Address(Option<IpAddr>),
@@ -22,16 +22,16 @@ pub enum Owner {
 impl Owner {
     /// Returns the owner of a connection.
     pub fn of(usage: &Usage) -> Self {
-        match usage.user.get() {
-            Some(user) => Self::User(Arc::clone(user)),
+        match usage.tenant.get() {
+            Some(tenant) => Self::User(Arc::clone(tenant)),
             None => Self::Address(usage.peer.map(|peer| network_of(peer.ip()))),
         }
     }
 
     /// Returns the owner of the current call.
     pub fn current() -> Self {
-        let owner = RequestContext::with(|call| match &call.user {
-            Some(user) => Self::User(Arc::clone(user)),
+        let owner = RequestContext::with(|call| match &call.tenant {
+            Some(tenant) => Self::User(Arc::clone(tenant)),
             None => Self::of(call.usage()),
         });
         owner.unwrap_or(Self::Address(None))

@@ -60,6 +60,8 @@ pub struct Usage {
     pub peer: Option<SocketAddr>,
     /// The first user that was authenticated on this connection.
     pub user: OnceLock<Arc<str>>,
+    /// That user's tenant.
+    pub tenant: OnceLock<Arc<str>>,
     /// The first sign of the end of the connection. Stays unset if the member closes it.
     pub ending: OnceLock<Ending>,
     /// Calls that have begun.

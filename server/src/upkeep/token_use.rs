@@ -30,8 +30,7 @@ pub async fn record_token_uses(node: NodeHandle) {
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
         let now = jiff::Timestamp::now().as_second();
-        pending
-            .extend(node.authenticator().activity().take_used_tokens().into_iter().map(|user| (user, now)));
+        pending.extend(node.authenticator().used_tokens().take().into_iter().map(|user| (user, now)));
 
         for (user, used_at) in pending.clone() {
             if let Err(error) = record(&node, &user, used_at).await {

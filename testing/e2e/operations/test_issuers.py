@@ -153,6 +153,44 @@ def test_a_user_has_one_subject_and_one_set_of_roles(site):
     assert member.call("auth/user/list", root)["users"] == [imitator["user"], "root", "second"]
 
 
+def start_with_two_teams(site, issuer, users_max, flags=()):
+    settings = issuer.settings() | {"max-users": users_max}
+    settings["rules"].append({"claims": {"sub": "pay"}, "roles": ["pay"]})
+    [member] = start(site, settings, flags=flags)
+    member.run(ROOT_LOGIN, "role", "add", "pay")
+    return member
+
+
+def test_a_team_with_too_many_accounts_shuts_out_only_its_own_new_ones(site):
+    issuer = Issuer(site)
+    member = start_with_two_teams(site, issuer, users_max=5)
+    working = log_in(member, issuer.token())
+
+    tokens = [issuer.token(sub=f"{SUBJECT}{number}") for number in range(20)]
+    with ThreadPoolExecutor(len(tokens)) as pool:
+        refusals = list(pool.map(lambda token: login_refusal(member, token), tokens))
+
+    assert not login_refusal(member, issuer.token(sub="pay"))
+    assert refusals.count("") == 4
+    assert all('tenant="k8s [shop]" max-users=5' in message for message in refusals if message)
+    member.put("shop/a", "v", token=working)
+
+
+def test_the_accounts_of_a_team_have_one_share_together(site):
+    issuer = Issuer(site)
+    member = start_with_two_teams(site, issuer, users_max=100, flags=["--max-leases=64", "--audit-log=audit.log"])
+
+    for number in range(8):
+        login = log_in(member, issuer.token(sub=f"{SUBJECT}{number}"))
+        while not (message := refusal(member, "lease/grant", login, TTL=600)):
+            pass
+        assert "--max-leases" in message
+
+    assert not refusal(member, "lease/grant", log_in(member, issuer.token(sub="pay")), TTL=600)
+    member.stop()
+    assert '"tenant":"k8s [shop]"' in (site.folder / "audit.log").read_text()
+
+
 def test_a_login_ends_with_its_token(site):
     issuer = Issuer(site)
     (site.folder / "hmac").write_text("a secret for the logins with passwords")

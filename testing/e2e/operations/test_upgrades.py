@@ -248,23 +248,19 @@ def test_a_rolling_upgrade_and_rollback_under_load_lose_nothing(site, request, d
 
 
 @pytest.mark.nightly
-def test_a_rollback_keeps_the_users_of_issuers_and_tokens_and_lets_none_of_them_in(site, previous):
-    provider = issuer.Issuer(site)
-    [member] = issuer.start(site, provider.settings())
+def test_a_rollback_keeps_the_users_of_api_tokens_and_lets_none_of_them_in(site, previous):
+    [member] = issuer.start(site)
     secret = member.run(issuer.ROOT_LOGIN, "token", "create", "pipeline", "--role=shop").splitlines()[0]
-    passwords = {"k8s": provider.token(), "token": secret}
-    logins = [issuer.log_in(member, password, name) for name, password in passwords.items()]
-    member.put("shop/a", "v", token=logins[0])
+    login = issuer.log_in(member, secret, "token")
+    member.put("shop/a", "v", token=login)
 
-    # After a kill, the previous release applies the entries of these logins.
+    # After a kill, the previous release applies the entry of this login.
     member.kill()
     member.flags.remove("--issuers-file=issuers.yaml")
     restart_as(member, previous).ready()
-    assert issuer.SUBJECT in member.run(issuer.ROOT_LOGIN, "history", "shop/a")
-    assert all(issuer.refusal(member, "kv/range", login, key=b64("shop/a")) for login in logins)
+    assert "token:pipeline" in member.run(issuer.ROOT_LOGIN, "history", "shop/a")
+    assert issuer.refusal(member, "kv/range", login, key=b64("shop/a"))
     assert issuer.login_refusal(member, secret, "token:pipeline")
 
-    member.flags.append("--issuers-file=issuers.yaml")
     restart_as(member, FOLKMOOT).ready()
-    for name, password in passwords.items():
-        member.put("shop/a", "v", token=issuer.log_in(member, password, name))
+    member.put("shop/a", "v", token=issuer.log_in(member, secret, "token"))

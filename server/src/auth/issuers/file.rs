@@ -53,7 +53,7 @@ pub struct IssuerSettings {
     pub ca_file: Option<PathBuf>,
     /// A token for the requests for keys. It is read again for each.
     pub bearer_token_file: Option<PathBuf>,
-    /// Number of users above which a new subject replaces an idle one.
+    /// Number of users with the same roles, above which a new subject replaces an idle one.
     #[serde(default = "default_max_users")]
     pub max_users: usize,
     pub(super) rules: Vec<Rule>,

@@ -45,8 +45,6 @@ pub struct Issuer {
     pub fingerprint: [u8; 32],
     /// The certificates of `ca-file`; empty without it.
     pub authorities_pem: String,
-    /// Held while a login changes users. An operator's change then waits for at most one login of each issuer.
-    pub user_change: tokio::sync::Mutex<()>,
     keys: Keys,
     queue: LoginQueue,
 }
@@ -71,7 +69,6 @@ impl Issuer {
         Ok(Self {
             keys: Keys::load(Arc::clone(&settings), authorities_pem.as_bytes(), &config.data_dir)?,
             queue: LoginQueue::new(THREADS),
-            user_change: tokio::sync::Mutex::default(),
             fingerprint: settings.fingerprint(),
             authorities_pem,
             settings,

@@ -3,6 +3,7 @@
 //! The signature is checked before any claim, so a forger learns nothing about the settings.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -12,7 +13,7 @@ use super::file::IssuerSettings;
 use super::key_set::KeySet;
 use super::rules::Claims;
 use crate::auth::jwt::Algorithm;
-use crate::auth::managed::{Origin, digest};
+use crate::auth::managed::digest;
 
 /// Enough for several hundred groups.
 const TOKEN_BYTES_MAX: usize = 32 << 10;
@@ -63,8 +64,10 @@ pub struct Subject {
     /// The names for its user, in order of preference. The second serves if the first has another origin, so that
     /// tokens with different roles never share a user.
     pub names: [String; 2],
-    /// The origin of that user.
-    pub origin: Origin,
+    /// Identifies the origin of that user.
+    pub fingerprint: String,
+    /// The issuer and the roles, such as `k8s [reader, shop]`. No subject's user has a space in its name.
+    pub tenant: Arc<str>,
     /// The roles of all matching rules; never empty.
     pub roles: BTreeSet<String>,
     /// End of the token, in seconds since 1970.
@@ -106,7 +109,9 @@ pub fn verify_token(
 
     let fingerprint = digest(&json!([issuer.url, subject, roles]).to_string());
     let second_name = format!("{name}#{}", &fingerprint[..SUFFIX_CHARS]);
-    Ok(Subject { names: [name, second_name], origin: Origin::Subject { fingerprint }, roles, expires_at })
+    let role_list = Vec::from_iter(roles.iter().map(String::as_str)).join(", ");
+    let tenant = format!("{} [{role_list}]", issuer.name).into();
+    Ok(Subject { names: [name, second_name], fingerprint, tenant, roles, expires_at })
 }
 
 /// Returns the claims of a token that one of `keys` has signed. Keys and URLs in its header are never used.

@@ -121,7 +121,7 @@ impl Space {
         // A watcher needs the history to resume, even if it never writes.
         for ((address, user), _) in clients.into_iter().filter(|(_, traffic)| traffic.watches > 0) {
             let watcher = user.map_or(Writer::Address(address), Writer::User);
-            accounts.charge(now, owner_of(watcher), 0);
+            accounts.charge(now, owner_of(node, watcher), 0);
         }
         accounts.expire(now);
 
@@ -222,15 +222,15 @@ impl Space {
         let turnover = node.reader().take_turnover();
         accounts.add_history(now, turnover.replaced_bytes);
         for (writer, bytes) in turnover.written_bytes {
-            accounts.charge(now, owner_of(writer), bytes);
+            accounts.charge(now, owner_of(node, writer), bytes);
         }
         accounts
     }
 }
 
-fn owner_of(writer: Writer) -> Owner {
+fn owner_of(node: &NodeHandle, writer: Writer) -> Owner {
     match writer {
-        Writer::User(name) => Owner::User(name),
+        Writer::User(name) => Owner::User(node.authenticator().tenant_of(&name)),
         Writer::Address(address) => Owner::Address(address.map(network_of)),
     }
 }
