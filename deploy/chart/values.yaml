@@ -32,6 +32,8 @@ auth:
     audience: folkmoot
     # For example: [{ claims: { sub: "system:serviceaccount:shop:*" }, roles: [shop] }]
     rules: []
+    # Most service accounts with the same roles that can be logged in at once.
+    maxUsers: 1000
     # The agents log in this way, too. The chart adds their rule.
     agent: true
   # More issuers, as in the file of docs/logins.md. Mount the files that they name with extraVolumes.

@@ -1,6 +1,6 @@
 {{/* auth.serviceAccounts with its defaults, as JSON. `--reuse-values` lacks the defaults of a newer chart. */}}
 {{- define "folkmoot.serviceAccounts" -}}
-{{- $defaults := dict "enabled" false "agent" true "audience" "folkmoot" "rules" list }}
+{{- $defaults := dict "enabled" false "agent" true "audience" "folkmoot" "maxUsers" 1000 "rules" list }}
 {{- mergeOverwrite $defaults (.Values.auth.serviceAccounts | default dict) | toJson }}
 {{- end }}
 
@@ -30,7 +30,7 @@ the certificate would otherwise be a second login, which lasts for years.
   {{- end }}
   {{- if not $rules }}{{ fail "no service account could log in: set auth.serviceAccounts.rules" }}{{ end }}
 
-  {{- $own := dict "name" "k8s" "audience" $accounts.audience "rules" $rules }}
+  {{- $own := dict "name" "k8s" "audience" $accounts.audience "max-users" (int $accounts.maxUsers) "rules" $rules }}
   {{- $_ := set $own "issuer" ($accounts.issuer | default (print "https://kubernetes.default.svc." .Values.clusterDomain)) }}
   {{- /* The issuer of a managed cluster is a public host, which must not receive the token of a member. */}}
   {{- $_ := set $own "keys-url" "https://kubernetes.default.svc/openid/v1/jwks" }}

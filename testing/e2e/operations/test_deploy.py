@@ -94,6 +94,11 @@ def test_issuers_reach_the_member_unchanged_and_a_change_starts_a_rollout(site):
         render(FEATURES, with_issuers(STAFF | {"name": "k8s"}))
 
 
+def test_the_chart_sets_the_user_limit_for_service_accounts():
+    text = render(FEATURES, "--set=auth.serviceAccounts.maxUsers=5000")
+    assert '"max-users":5000,' in annotation(text, "issuers")
+
+
 def test_the_defaults_and_the_values_of_an_older_chart_trust_no_issuer():
     agents = "--set=agent.enabled=true,agent.tokenSecret=tokens,generateSecrets=false"
     text = render(agents)
