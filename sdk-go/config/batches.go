@@ -13,6 +13,9 @@ const (
 	batchLimitMax = time.Hour
 	// vanishedMax is the number of slots that are remembered after their reports have vanished.
 	vanishedMax = 256
+	// For handoverMs, the slot of a reader that has exited without a result is left to a new process. If it went to the
+	// next waiting reader, workers that recycle could pass it around forever, each too late in its life to finish.
+	handoverMs = 5000
 )
 
 // RollingRestart is the pace at which the readers of a namespace apply a release. See [WithRollingRestart].
@@ -82,6 +85,13 @@ func (q *batchQueue) put(kv *mvccpb.KeyValue) {
 	current := &peer{report: r, isStarting: isChecking && (before == nil || before.isStarting)}
 	q.peers[r.key] = current
 	if before == nil {
+		return
+	}
+
+	hasExited := r.Phase == phaseSettled && r.Revision == 0 && r.Restart != nil
+	if hasExited && before.Phase == phaseChecking && !before.isStarting {
+		r.Phase = phaseChecking
+		r.Restart.LimitMs = min(r.Restart.LimitMs, handoverMs)
 		return
 	}
 

@@ -101,6 +101,7 @@ func TestCF26_AFailedPlainPutStopsTheCommandLineToo(t *testing.T) {
 func reportAt(revision, reader int, step phase) *mvccpb.KeyValue {
 	id := strconv.Itoa(reader)
 	entry := report{identity: identity{id, map[string]string{}}, Phase: step, Version: "v", Restart: &batchTerms{1, 1000}}
+	entry.Revision = int64(revision - 1)
 	return &mvccpb.KeyValue{Key: []byte(id), Value: encode(entry), Lease: 1, ModRevision: int64(revision)}
 }
 

@@ -14,6 +14,9 @@ use crate::recipes::config::releases::report::{BatchTerms, CheckKind, LIMIT_MAX,
 
 /// Most slots that are remembered after their reports have vanished.
 const VANISHED_MAX: usize = 256;
+/// Time for which the slot of a reader that has exited without a result is left to a new process. If it went to the next
+/// waiting reader, workers that recycle could pass it around forever, each too late in its life to finish.
+const HANDOVER_MS: u64 = 5_000;
 const ALL_PERCENT: u8 = 100;
 
 /// The pace at which the readers of a namespace apply a release. See
@@ -84,7 +87,7 @@ pub(super) struct BatchQueue {
 impl BatchQueue {
     /// Replaces the report at a key. One that is damaged, has no lease or responds to a future revision is ignored.
     pub fn put(&mut self, kv: &KeyValue) {
-        let before = self.peers.remove(&kv.key);
+        let mut before = self.peers.remove(&kv.key);
         let Ok(report) = ledger::decode::<Report>(kv) else { return };
         // A reader without a version only extends this namespace, and restarts with the readers of another one.
         if kv.lease == 0 || report.revision >= kv.mod_revision || report.version.is_empty() {
@@ -93,6 +96,16 @@ impl BatchQueue {
 
         // A reader that reports again no longer counts as vanished.
         self.peers.retain(|_, peer| !peer.has_vanished || instance_of(&peer.report) != instance_of(&report));
+
+        let has_exited = report.phase == Phase::Settled && report.revision == 0;
+        if let Some(mut peer) =
+            before.take_if(|peer| has_exited && peer.report.phase == Phase::Checking && !peer.is_starting)
+        {
+            peer.report.restart =
+                report.restart.map(|terms| BatchTerms { limit_ms: terms.limit_ms.min(HANDOVER_MS), ..terms });
+            self.peers.insert(kv.key.clone(), Peer { deadline: None, ..peer });
+            return;
+        }
 
         let is_checking = report.phase == Phase::Checking;
         let is_starting = is_checking && before.as_ref().is_none_or(|peer| peer.is_starting);
@@ -236,7 +249,7 @@ mod tests {
                 };
                 phases[id] = Some(next);
                 positions[id] = log.len() as i64 + 1;
-                log.push(stored(&report(id, next), positions[id]));
+                log.push(stored(&Report { revision: 1, ..report(id, next) }, positions[id]));
 
                 let checking = phases.iter().filter(|phase| **phase == Some(Phase::Checking)).count();
                 prop_assert!(checking <= 1 || checking * 100 <= count * usize::from(percent));
@@ -261,6 +274,23 @@ mod tests {
             assert!(!queue.has_slot(LAST, 25, start + TERMS.limit()));
             assert!(queue.has_slot(LAST, 25, start + TERMS.limit() * 3 / 2));
         }
+    }
+
+    #[test]
+    fn cf_22_the_slot_of_a_reader_that_exits_is_left_to_its_successor_for_a_moment() {
+        let start = Instant::now();
+        let handover = Duration::from_millis(HANDOVER_MS);
+        let restart = Some(BatchTerms { limit_ms: 10 * HANDOVER_MS, ..TERMS });
+        let mut queue = BatchQueue::default();
+
+        for (revision, phase) in (1..).zip([Phase::Waiting, Phase::Checking, Phase::Settled]) {
+            queue.put(&stored(&Report { restart, ..report(0, phase) }, revision));
+            assert!(!queue.has_slot(LAST, 25, start));
+        }
+        queue.delete(&"0".into());
+
+        assert!(!queue.has_slot(LAST, 25, start + handover));
+        assert!(queue.has_slot(LAST, 25, start + 2 * handover));
     }
 
     #[test]
