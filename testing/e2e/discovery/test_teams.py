@@ -4,6 +4,7 @@ import itertools
 import json
 
 import pytest
+from harness import b64, until
 
 WRITES = ["--kv-prefix=consul/", "--kv-writes"]
 REGISTER = "agent/service/register"
@@ -95,3 +96,35 @@ def test_a_session_outlasts_a_restart_with_other_tokens(stage, had_tokens):
         assert use_session(stage, "shop", sessions[0]) == {403}
     assert use_session(stage, "rotated", sessions[0]) == {200}
     assert use_session(stage, "pay", sessions[1]) == {200}, "the creator, with narrower scopes"
+
+
+def leases(stage):
+    return {lease["ID"] for lease in stage.store.call("lease/leases").get("leases", [])}
+
+
+def test_an_agent_revokes_the_lease_of_a_session_that_was_destroyed_elsewhere(stage):
+    start(stage, shop="session write:shop/")
+    before = leases(stage)
+    session = put(stage, "shop", "session/create", {"TTL": "1h", "Checks": []}).body["ID"]
+    assert leases(stage) - before
+
+    stage.store.call("kv/deleterange", key=b64(f"consul/.folkmoot/live/sessions/{session}"))
+
+    until(lambda: leases(stage) <= before)
+
+
+def test_lock_delays_that_a_quota_refuses_leave_no_leases_behind(stage):
+    stage.store.stop()
+    stage.store.flags.append("--prefix-quotas=consul/.folkmoot/delays/shop/:bytes=1")
+    stage.store.start()
+    start(stage, shop="session write:shop/")
+    session = put(stage, "shop", "session/create", {"LockDelay": "60s", "Checks": []}).body["ID"]
+    put(stage, "shop", f"kv/shop/a?acquire={session}", "x")
+    before = leases(stage)
+
+    # Each request for the key tries to release its lock.
+    put(stage, "shop", f"session/destroy/{session}")
+    for _ in range(10):
+        put(stage, "shop", "kv/shop/a", "y")
+
+    assert len(leases(stage) - before) <= 1, "only a sweep may be under way"

@@ -21,6 +21,7 @@ pub mod snapshot;
 mod trouble;
 mod upkeep;
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::Relaxed;
@@ -176,6 +177,8 @@ pub struct Store {
     snapshot_bytes_max: usize,
     is_cut_off: watch::Sender<bool>,
     live: Mutex<Live>,
+    /// The session id for each lease that this process has granted for one.
+    session_leases: Mutex<HashMap<i64, String>>,
     /// Starts a sweep of this node's sessions and locks.
     sweep_due: Notify,
     /// Each creation of a session holds a read lock, so that none ends after the node has left.
@@ -198,6 +201,7 @@ impl Store {
             snapshot_bytes_max: config.budget().keys_bytes,
             is_cut_off: watch::Sender::default(),
             live: Mutex::default(),
+            session_leases: Mutex::default(),
             sweep_due: Notify::new(),
             has_departed: RwLock::default(),
             reads: FairQueue::new(READS),

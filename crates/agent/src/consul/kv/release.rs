@@ -42,19 +42,22 @@ impl Store {
         transaction = transaction.when(snapshot.unchanged(Folder::Locks, &name));
         transaction = transaction.and_then(Delete::new(Folder::Locks.key(&name)));
 
+        let mut lease = 0;
         // The shortest lease would make a delay such as Patroni's millisecond much longer.
         if lock.delay() <= AWAITED_DELAY_MAX {
             tokio::time::sleep(lock.delay()).await;
         } else if is_value {
-            let lease = self.grant(caller, lock.delay()).await?;
+            lease = self.grant(caller, lock.delay()).await?;
             transaction = transaction.and_then(Put::new(Folder::Delays.key(&name), "").lease(lease));
         }
 
-        let response = caller.retry(|| self.client.commit(transaction.clone())).await?;
-        if response.succeeded {
-            self.catch_up(response.header.revision).await;
+        let committed = caller.retry(|| self.client.commit(transaction.clone())).await;
+        match &committed {
+            Ok(response) if response.succeeded => self.catch_up(response.header.revision).await,
+            // A full quota refuses every sweep's attempt, and their leases would pile up.
+            _ => _ = caller.in_time(self.revoke_if_empty(lease)).await,
         }
-        Ok(())
+        committed.map(drop)
     }
 
     /// Returns the part of a release that changes the key, if the ended session still holds it.

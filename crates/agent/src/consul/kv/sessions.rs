@@ -5,7 +5,7 @@ use std::time::Duration;
 use folkmoot_client::{Compare, Delete, ErrorKind, KeyValue, Put, Txn};
 
 use super::layout::{Folder, Session, decode, encode, has_left_since};
-use super::{Caller, Store};
+use super::{Caller, Store, is_passing};
 use crate::error::{Error, Result};
 use crate::limits::family;
 
@@ -51,12 +51,18 @@ impl Store {
                 Txn::new()
             };
 
-            let mut put = Put::new(Folder::Sessions.key(&id), encode(&session));
+            let mut lease = 0;
             if let Some(ttl) = ttl {
-                put = put.lease(self.grant(caller, ttl * TTL_FACTOR).await?);
+                lease = self.grant(caller, ttl * TTL_FACTOR).await?;
             }
+            let put = Put::new(Folder::Sessions.key(&id), encode(&session)).lease(lease);
+            let committed = self.commit(caller, transaction.and_then(put)).await;
+            if lease != 0 {
+                self.session_leases.lock().insert(lease, id.clone());
+            }
+
             let with_id = |error: Error| Error::new(error.status, format!("{error} session={id}"));
-            if let Some(response) = self.commit(caller, transaction.and_then(put)).await.map_err(with_id)? {
+            if let Some(response) = committed.map_err(with_id)? {
                 self.catch_up(response.header.revision).await;
                 return Ok(id);
             }
@@ -120,15 +126,47 @@ impl Store {
             let Some(response) = self.commit(caller, deletion).await? else { continue };
             self.catch_up(response.header.revision).await;
 
-            // The record is untrusted, and could name the lease of another program. An empty lease also expires.
-            if record.lease != 0
-                && let Ok(Some(lease)) = Box::pin(self.client.lease_ttl(record.lease, true)).await
-                && lease.keys.is_empty()
-            {
-                let _ = Box::pin(self.client.lease_revoke(record.lease)).await;
-            }
+            // If another user's agent has granted the lease, this is denied (S-17), and that agent revokes it.
+            let _ = self.revoke_if_empty(record.lease).await;
             break;
         }
+        Ok(())
+    }
+
+    /// Revokes the leases that this agent has granted for sessions that have ended, or were never stored.
+    pub(super) async fn revoke_unused_leases(&self) -> Result<()> {
+        let unused: Vec<_> = {
+            let live = self.live.lock();
+            let leases = self.session_leases.lock();
+            leases
+                .iter()
+                .filter(|(_, id)| !live.sessions.contains_key(*id))
+                .map(|(lease, _)| *lease)
+                .collect()
+        };
+
+        for lease in unused {
+            self.revoke_if_empty(lease).await?;
+        }
+        Ok(())
+    }
+
+    /// Revokes a lease unless it has keys. Records are untrusted, and could name the lease of another application.
+    pub(super) async fn revoke_if_empty(&self, lease: i64) -> Result<()> {
+        if lease == 0 {
+            return Ok(());
+        }
+
+        let revoked = match Box::pin(self.client.lease_ttl(lease, true)).await {
+            Ok(Some(found)) if !found.keys.is_empty() => return Ok(()),
+            Ok(Some(_)) => Box::pin(self.client.lease_revoke(lease)).await.map(drop),
+            other => other.map(drop),
+        };
+        match revoked {
+            Err(error) if is_passing(&error) => return Err(error.into()),
+            // After any other error, the lease has ended or is someone else's.
+            _ => self.session_leases.lock().remove(&lease),
+        };
         Ok(())
     }
 

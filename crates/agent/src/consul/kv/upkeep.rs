@@ -57,6 +57,7 @@ impl Store {
             self.follow_checks(),
             self.keep_node_alive(),
             self.sweep_repeatedly(),
+            self.revoke_repeatedly(),
         );
     }
 
@@ -147,6 +148,14 @@ impl Store {
                 trouble.end();
             }
             sleep(pause).await;
+        }
+    }
+
+    async fn revoke_repeatedly(&self) {
+        let mut trouble = Trouble::new("revoke the leases of ended sessions");
+        loop {
+            sleep(SWEEP_EVERY).await;
+            trouble.report(self.revoke_unused_leases().await);
         }
     }
 
