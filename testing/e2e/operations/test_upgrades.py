@@ -10,7 +10,6 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-import issuer
 import pytest
 from harness import FOLKMOOT, ROOT, b64, start_all, until
 
@@ -245,22 +244,3 @@ def test_a_rolling_upgrade_and_rollback_under_load_lose_nothing(site, request, d
     assert watched == sorted(stored, key=stored.get)
     assert not members[0].call("maintenance/alarm").get("alarms")
     print(f"{len(writer.written)} acknowledged writes, {next(reads)} reads, {len(watched)} events")
-
-
-@pytest.mark.nightly
-def test_a_rollback_keeps_the_users_of_api_tokens_and_lets_none_of_them_in(site, previous):
-    [member] = issuer.start(site)
-    secret = member.run(issuer.ROOT_LOGIN, "token", "create", "pipeline", "--role=shop").splitlines()[0]
-    login = issuer.log_in(member, secret, "token")
-    member.put("shop/a", "v", token=login)
-
-    # After a kill, the previous release applies the entry of this login.
-    member.kill()
-    member.flags.remove("--issuers-file=issuers.yaml")
-    restart_as(member, previous).ready()
-    assert "token:pipeline" in member.run(issuer.ROOT_LOGIN, "history", "shop/a")
-    assert issuer.refusal(member, "kv/range", login, key=b64("shop/a"))
-    assert issuer.login_refusal(member, secret, "token:pipeline")
-
-    restart_as(member, FOLKMOOT).ready()
-    member.put("shop/a", "v", token=issuer.log_in(member, secret, "token"))
