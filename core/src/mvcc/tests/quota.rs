@@ -85,7 +85,7 @@ proptest! {
     #[test]
     fn a_key_in_the_index_of_recipes_counts_once_towards_the_quota_of_its_subject(
         prefix in "[aé.]{1,2}",
-        keys in prop::collection::btree_set(r"[aé.]{0,2}(\.folkmoot/recipes/)?[aé.]{1,2}", 40),
+        keys in prop::collection::btree_set(r"[aé.]{0,2}(\.folkmoot/recipes/)?[aé.]{1,2}", 1..40),
     ) {
         let quotas = Quota::parse_list(&format!("{prefix}:keys=100")).unwrap();
         let mut fixture = StoreFixture::new(0);
