@@ -72,9 +72,6 @@ export declare class Client {
   commit(txn: TxnIn, cancel?: number | undefined | null): Promise<TxnOut>
   compact(revision: bigint, physical: boolean, cancel?: number | undefined | null): Promise<Header>
   watch(watch: WatchIn, cancel?: number | undefined | null): Promise<WatchStream>
-  session(ttlMs: number | undefined | null, allowShortTtl: boolean, cancel?: number | undefined | null): Promise<Session>
-  leader(name: string, cancel?: number | undefined | null): Promise<Leader | undefined | null>
-  observe(name: string, cancel?: number | undefined | null): Promise<LeaderStream>
   config(namespace: string): Config
   job(name: string, schedule: string, options: JobIn): Claims
   shards(name: string, partitions: number, ttlMs?: number | undefined | null): Claims
@@ -91,6 +88,9 @@ export declare class Client {
   enqueue(name: string, value: Buffer, cancel?: number | undefined | null): Promise<undefined>
   receive(name: string, options: ReceiveIn, cancel?: number | undefined | null): Promise<Held>
   registry(namespace: string, zone: string): Registry
+  session(ttlMs: number | undefined | null, allowShortTtl: boolean, cancel?: number | undefined | null): Promise<Session>
+  leader(name: string, cancel?: number | undefined | null): Promise<Leader | undefined | null>
+  observe(name: string, cancel?: number | undefined | null): Promise<LeaderStream>
   lock(name: string, mode: string, limit: number, options: AcquireIn, caller: number, cancel?: number | undefined | null): Promise<Held>
   tryLock(name: string, options: AcquireIn, cancel?: number | undefined | null): Promise<Held>
   configs(cancel?: number | undefined | null): Promise<Array<string>>
