@@ -73,7 +73,7 @@ func TestCF23_ARejectingCallbackReturnsToTheLastGoodValueAlsoAfterARestart(t *te
 	equal(t, []string{<-calls, <-calls, <-calls}, []string{"<nil> &{1 }", "&{1 } &{13 }", "&{13 } &{1 }"})
 	reader.Close()
 
-	reader = w.watch("a", options...)
+	w.watch("a", options...)
 	equal(t, <-calls, "<nil> &{1 }")
 	contains(t, *w.awaitReport("a", phaseStopped, 1).Rejection, "no such pool")
 	w.run("config set shop size 2 --wait")

@@ -1,5 +1,7 @@
 package config
 
+//lint:file-ignore SA5008 The models have the tag options of other libraries.
+
 import (
 	"fmt"
 	"net"
