@@ -323,7 +323,8 @@ def test_a_scrub_shows_its_progress(site):
 
 
 def test_an_alarm_fails_the_cluster(site):
-    member = site.member().start("--compact-near-quota=false")
+    # By default, the member clears both alarms once it finds no cause.
+    member = site.member().start("--compact-near-quota=false", "--auto-repair=false")
     for alarm in "NOSPACE", "CORRUPT":
         member.call("maintenance/alarm", action="ACTIVATE", memberID=id_of(member), alarm=alarm)
         done = run_inspect(member, "--command-timeout=30s")
