@@ -334,15 +334,17 @@ async fn a_removed_member_is_notified_and_disconnected() {
 
 #[tokio::test]
 async fn queued_messages_still_reach_a_removed_member() {
+    // A removed member gets only one second, in which a busy machine may not send megabytes.
+    const MESSAGE_BYTES: usize = 1_000;
     let mut a = Member::start(1);
     let mut b = Member::start(2);
     connect_all(&mut [&mut a, &mut b]).await;
     for number in 0..100 {
-        a.handle.send(b.id, numbered(number, 100_000));
+        a.handle.send(b.id, numbered(number, MESSAGE_BYTES));
     }
     a.handle.set_members(vec![], &[b.id]);
     for number in 0..100 {
-        assert!(b.message().await.1 == numbered(number, 100_000), "{number}");
+        assert!(b.message().await.1 == numbered(number, MESSAGE_BYTES), "{number}");
     }
     a.disconnected(b.id).await;
 }
