@@ -332,11 +332,8 @@ func (j *job) nextTick(last *runRecord, now int64) (tick int64, exists bool) {
 	return newest, exists
 }
 
-// claim returns the transaction that starts a run, if the keys are still as the view shows them (J-1).
-func (j *job) claim(g *group, last *runRecord, next nextRun) change {
-	keys := j.keys
-	modified := g.view.Get(keys.last).ModRevision
-	paused := g.view.Get(keys.paused).GetCreateRevision()
+// recordOf returns the record with which next starts. modified is the revision of last.
+func (j *job) recordOf(next nextRun, last *runRecord, modified, now int64) runRecord {
 	record := runRecord{
 		Schedule:  j.schedule.String(),
 		DoneMs:    next.doneMs,
@@ -344,12 +341,35 @@ func (j *job) claim(g *group, last *runRecord, next nextRun) change {
 		Attempt:   next.attempt,
 		Runner:    processName(),
 		State:     RunRunning,
-		StartedMs: j.client.store.NowMs(),
+		StartedMs: now,
 	}
-	if last != nil {
-		record.Number = last.Number + 1
-		record.Failing = last.withoutClaim().failures(modified)
+	isNewTick := next.attempt == 1 && next.request == nil
+	if isNewTick {
+		record.Skipped = j.schedule.CountBetween(j.done(last), next.tickMs)
+		record.SkippedTotal = uint64(record.Skipped)
 	}
+	if last == nil {
+		return record
+	}
+
+	record.Number = last.Number + 1
+	record.Failing = last.withoutClaim().failures(modified)
+	record.SkippedTotal += last.SkippedTotal
+	if last.Schedule == record.Schedule && j.missed != MissedAll {
+		record.Overruns = last.Overruns
+		if isNewTick {
+			record.Overruns = last.overrunsAt(j.schedule, modified, next.tickMs)
+		}
+	}
+	return record
+}
+
+// claim returns the transaction that starts a run, if the keys are still as the view shows them (J-1).
+func (j *job) claim(g *group, last *runRecord, next nextRun) change {
+	keys := j.keys
+	modified := g.view.Get(keys.last).ModRevision
+	paused := g.view.Get(keys.paused).GetCreateRevision()
+	record := j.recordOf(next, last, modified, j.client.store.NowMs())
 
 	txn := when(absent(keys.runner), modifiedAt(keys.last, modified), createdAt(keys.paused, paused))
 	txn = txn.do(putLeased(g.session, keys.runner, record.Runner), record.put(keys.last))

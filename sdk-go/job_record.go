@@ -58,6 +58,8 @@ type JobRun struct {
 	Started time.Time
 	// Ended is zero unless the end was recorded.
 	Ended time.Time
+	// Skipped counts the ticks that were skipped just before this run, up to 1,000 for a cron expression.
+	Skipped int64
 }
 
 // LastRun returns the newest run of a job, or nil before the first. It fails with [ErrConflict] if other data occupies
@@ -115,6 +117,10 @@ type runRecord struct {
 	DoneMs *int64 `json:"done_ms,omitempty"`
 	// Failing holds the failures before this run.
 	Failing *failureStreak `json:"failing,omitempty"`
+	// SkippedTotal is the sum of Skipped over all runs of the job.
+	SkippedTotal uint64 `json:"skipped_total"`
+	// Overruns holds the overruns before this run, unless the job has recovered from them.
+	Overruns *overrunStreak `json:"overruns,omitempty"`
 	// RetryMs is set for a run that has failed during an outage: the time from which its tick may run again.
 	RetryMs *int64 `json:"retry_ms,omitempty"`
 	// IsStopped distinguishes an orderly stop of the replica from a crash.
@@ -126,6 +132,7 @@ type runRecord struct {
 	Error     *string  `json:"error"`
 	StartedMs int64    `json:"started_ms"`
 	EndedMs   *int64   `json:"ended_ms"`
+	Skipped   uint32   `json:"skipped"`
 }
 
 // failureStreak describes the runs that have failed or crashed since the last success.
@@ -252,6 +259,7 @@ func (r runRecord) public() *JobRun {
 		Runner:  r.Runner,
 		State:   r.State,
 		Started: time.UnixMilli(r.StartedMs),
+		Skipped: int64(r.Skipped),
 	}
 	if r.Error != nil {
 		run.Error = *r.Error

@@ -2,9 +2,11 @@ package folkmoot
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"math/rand/v2"
 	"os"
+	"reflect"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -36,6 +38,33 @@ func TestJ3_TheOptionSelectsAmongMissedTicks(t *testing.T) {
 		j := job{schedule: eachMinute, missed: test.missed, since: now}
 		if tick, _ := j.nextTick(&runRecord{Schedule: test.recorded, TickMs: minute}, now); tick != test.minute*minute {
 			t.Errorf("%+v: got %d", test, tick)
+		}
+	}
+}
+
+func TestJ14_SkippedTicksAreRecordedAsInRust(t *testing.T) {
+	var vectors []struct {
+		Schedule string
+		Missed   MissedTicks
+		Records  []runRecord
+	}
+	file, err := os.ReadFile("testdata/skips.json")
+	if err := errors.Join(err, json.Unmarshal(file, &vectors)); err != nil || len(vectors) == 0 {
+		t.Fatalf("no vectors: %v", err)
+	}
+
+	for _, vector := range vectors {
+		ticks, _ := schedule.Parse(vector.Schedule, "", 0)
+		j := job{schedule: ticks, missed: vector.Missed}
+		var last *runRecord
+		for revision, wanted := range vector.Records {
+			got := j.recordOf(nextRun{tickMs: wanted.TickMs, attempt: 1}, last, int64(revision), wanted.StartedMs)
+			got = got.ended(nil, *wanted.EndedMs)
+			got.Runner = ""
+			if !reflect.DeepEqual(got, wanted) {
+				t.Errorf("got %s, wanted %s", got.put("").ValueBytes(), wanted.put("").ValueBytes())
+			}
+			last = &wanted
 		}
 	}
 }

@@ -507,6 +507,7 @@ export interface JobRun {
   error?: string
   startedMs: number
   endedMs?: number
+  skipped: number
 }
 
 export interface Keys {

@@ -338,7 +338,9 @@ const operations = {
     client.consume(args.name, processMessage(args), { ...retrying(args), signal }),
   'client.last_run': async (args, signal) => {
     const run = await client.lastRun(args.name, { signal })
-    return run ? { tick: run.tickMs, attempt: run.attempt, state: run.state, error: run.error ?? null } : null
+    if (!run) return null
+    const { attempt, state, skipped } = run
+    return { tick: run.tickMs, attempt, state, error: run.error ?? null, skipped }
   },
   'client.shards': (args, signal) =>
     client.shards(args.name, number(args.count), own(args), { ttl: args.ttl || undefined, signal }),

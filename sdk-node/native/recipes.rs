@@ -49,6 +49,7 @@ pub struct JobRun {
     pub error: Option<String>,
     pub started_ms: i64,
     pub ended_ms: Option<i64>,
+    pub skipped: u32,
 }
 
 impl From<bridge::JobRun> for JobRun {
@@ -61,6 +62,7 @@ impl From<bridge::JobRun> for JobRun {
             error: run.error,
             started_ms: run.started_ms,
             ended_ms: run.ended_ms,
+            skipped: run.skipped,
         }
     }
 }

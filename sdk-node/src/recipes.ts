@@ -64,6 +64,8 @@ export interface JobRun {
   error?: string | undefined
   startedMs: number
   endedMs?: number | undefined
+  /** Number of ticks that were skipped just before this run. */
+  skipped: number
 }
 
 /** The claim on one tick of a job. It is held until the work ends. */

@@ -365,7 +365,13 @@ async def shared(actor: Actor, client: folkmoot.Client, op: str, a: Args) -> Any
         await client.consume(name, process, **times(a))
     if op == "client.last_run":
         run = await client.last_run(name)
-        return run and {"tick": run.tick_ms, "attempt": run.attempt, "state": run.state, "error": run.error}
+        return run and {
+            "tick": run.tick_ms,
+            "attempt": run.attempt,
+            "state": run.state,
+            "error": run.error,
+            "skipped": run.skipped,
+        }
     if op == "client.shards":
         await client.shards(name, count, own, **times(a))
     if op == "client.increment":

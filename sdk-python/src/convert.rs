@@ -186,7 +186,7 @@ dataclasses! {
     ReaderStatus { id, user, process, labels, release, state, reason }
     KeyVersion { revision, value, lease, time_ms, user, address }
     LockStatus { name, holder, since_ms, waiters, kind }
-    JobRun { tick_ms, attempt, runner, state, error, started_ms, ended_ms }
+    JobRun { tick_ms, attempt, runner, state, error, started_ms, ended_ms, skipped }
     ClientActivity { address, user, calls, received_bytes, sent_bytes, connections, watches }
     PrefixActivity { prefix, reads, writes, written_bytes }
     Activity { clients, prefixes }

@@ -241,7 +241,7 @@ func lastRun(ctx context.Context, c *call) (any, error) {
 	if run == nil {
 		return nil, err
 	}
-	shown := object{"tick": run.Tick.UnixMilli(), "attempt": run.Attempt, "state": run.State}
+	shown := object{"tick": run.Tick.UnixMilli(), "attempt": run.Attempt, "state": run.State, "skipped": run.Skipped}
 	if run.Error != "" {
 		shown["error"] = run.Error
 	}

@@ -13,6 +13,9 @@ import (
 
 const msPerSecond = 1000
 
+// cronTicksCountedMax bounds the ticks of a cron expression that are counted one by one, while a claim waits.
+const cronTicksCountedMax = 1000
+
 // Schedule is an interval or a cron expression. It is safe for concurrent use.
 type Schedule struct {
 	text string
@@ -72,6 +75,25 @@ func (s *Schedule) Until(ms int64) (int64, bool) {
 		return second * msPerSecond, found
 	}
 	return s.multiple(floorDivide(ms, s.intervalMs))
+}
+
+// CountBetween counts the ticks between two times, without those times. It stops at 1,000 for a cron expression.
+func (s *Schedule) CountBetween(after, before int64) uint32 {
+	if before <= after {
+		return 0
+	}
+	if s.cron == nil {
+		count := floorDivide(before-1, s.intervalMs) - floorDivide(after, s.intervalMs)
+		return uint32(min(count, math.MaxUint32))
+	}
+
+	var count uint32
+	tick, exists := s.After(after)
+	for exists && tick < before && count < cronTicksCountedMax {
+		count++
+		tick, exists = s.After(tick)
+	}
+	return count
 }
 
 // String returns the text that replicas compare. It must not change between versions.

@@ -584,6 +584,8 @@ class JobRun:
     """Text of the exception, if the run failed."""
     started_ms: int
     ended_ms: int | None
+    skipped: int
+    """Number of ticks that were skipped just before this run."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -75,7 +75,7 @@ module Folkmoot
   # "barrier".
   LockStatus = record(%i[name holder since_ms waiters kind])
   # One run of a job. +state+ is +:running+, +:succeeded+, +:failed+ with an +error+, or +:interrupted+.
-  JobRun = record(%i[tick_ms attempt runner state error started_ms ended_ms])
+  JobRun = record(%i[tick_ms attempt runner state error started_ms ended_ms skipped])
   # All keys of a view at one revision. +stale+ is true while the store is unreachable.
   ViewSnapshot = record(%i[revision stale kvs])
   # The connections from one address with one user.

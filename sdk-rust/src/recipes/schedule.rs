@@ -11,6 +11,8 @@ use crate::error::{Error, Result};
 
 const INTERVAL_MIN_MS: i64 = 10;
 const MS_PER_SECOND: i64 = 1000;
+/// The ticks of a cron expression are counted one by one, while a claim waits.
+const CRON_TICKS_COUNTED_MAX: usize = 1000;
 
 #[derive(Clone, Debug)]
 pub(super) enum Schedule {
@@ -50,6 +52,20 @@ impl Schedule {
                 cron.find_next_occurrence(&second(time, zone)?, false).ok().map(|at| millis(&at))
             }
         }
+    }
+
+    /// Counts the ticks between two times, without those times. Stops at 1,000 for a cron expression.
+    pub fn count_between(&self, after: i64, before: i64) -> u32 {
+        let count = match self {
+            Self::Interval(length) => {
+                before.saturating_sub(1).div_euclid(*length) - after.div_euclid(*length)
+            }
+            Self::Cron { .. } => {
+                let ticks = std::iter::successors(self.after(after), |tick| self.after(*tick));
+                ticks.take_while(|tick| *tick < before).take(CRON_TICKS_COUNTED_MAX).count() as i64
+            }
+        };
+        u32::try_from(count.max(0)).unwrap_or(u32::MAX)
     }
 
     /// Returns the last tick at or before `time`.

@@ -6,7 +6,7 @@
 #[cfg(feature = "config")]
 pub use super::config::releases::summary::{ConfigState, ReleaseFailure};
 pub use super::holders::{Admission, LockState};
-pub use super::job::state::{FailureStreak, JobState, Ticks};
+pub use super::job::state::{FailureStreak, JobState, OverrunStreak, Ticks};
 pub use super::message_queue::state::QueueState;
 pub use super::shards::ShardsState;
 use crate::error::{Error, Result};

@@ -37,6 +37,8 @@ enum JobCommand {
         prefix: String,
     },
     /// Print the last 20 runs, newest first; exit with code 1 if there is none
+    ///
+    /// SKIPPED counts the ticks that were skipped just before a run.
     #[command(after_help = "Examples:\n  folkmoot job runs report\n  folkmoot job runs report -w json")]
     Runs(Named),
     Next(NextArgs),
@@ -177,10 +179,11 @@ async fn print_runs(context: &Context, store: &Client, name: &str) -> Result<()>
             run.runner.clone(),
             list::time(Some(run.started_ms)),
             duration_ms(run).map(|ms| format!("{:#}", SignedDuration::from_millis(ms))).unwrap_or_default(),
+            run.skipped.to_string(),
             run.error.clone().unwrap_or_default(),
         ]
     };
-    let titles = ["TICK", "ATTEMPT", "STATE", "RUNNER", "STARTED", "DURATION", "ERROR"];
+    let titles = ["TICK", "ATTEMPT", "STATE", "RUNNER", "STARTED", "DURATION", "SKIPPED", "ERROR"];
     context.printer.print_list(titles, runs.iter().map(row), || runs.iter().map(run_document).collect())
 }
 

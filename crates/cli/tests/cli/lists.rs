@@ -23,7 +23,7 @@ const LISTS: [(&str, &str); 24] = [
     ),
     ("history key", "REVISION TIME USER ADDRESS VALUE"),
     ("job list", "NAME SCHEDULE STATE REPLICAS LAST RUN RESULT"),
-    ("job runs report", "TICK ATTEMPT STATE RUNNER STARTED DURATION ERROR"),
+    ("job runs report", "TICK ATTEMPT STATE RUNNER STARTED DURATION SKIPPED ERROR"),
     ("lease list", "ID TTL REMAINING"),
     ("locks", "NAME KIND HOLDER SINCE TOKEN WAITERS"),
     ("member list", "ID NAME STATUS ROLE PEER URLS CLIENT URLS"),

@@ -49,6 +49,11 @@ impl JobKey {
         Ok(record(value)?.map(|record| record.run))
     }
 
+    /// Returns the end of the last overrun in a value of [`JobKey::Last`], unless the job has recovered since.
+    pub fn last_overrun_ms(value: &Bytes) -> Option<i64> {
+        Some(record(value).ok()??.overruns?.until_ms)
+    }
+
     /// Returns whether a value of [`JobKey::Last`] is that of a run that its replica gave up in an orderly stop.
     pub fn is_stopped(value: &Bytes) -> bool {
         record(value).ok().flatten().is_some_and(|record| record.is_stopped)

@@ -7,6 +7,7 @@ pub(super) mod decode;
 mod operator;
 mod record;
 mod run;
+mod skips;
 pub(super) mod state;
 
 use std::convert::Infallible;
@@ -18,6 +19,7 @@ use self::record::{JobKeys, Record};
 pub use self::record::{JobRun, RunState};
 pub(crate) use self::run::Run;
 use self::run::TimeLimit;
+use self::skips::OverrunStreak;
 use super::claim::{Claim, ClaimInfo, Kind};
 use super::claim_loop::Claims;
 use super::fence::{FencedTxn, FencingToken};
@@ -281,14 +283,28 @@ impl Job {
         }
     }
 
-    /// Returns the transaction that claims `next`, if the record `last` still has the revision `modified`.
-    fn claim_txn(&self, group: &Group, modified: i64, last: Option<Record>, next: NextRun, now: i64) -> Txn {
-        let keys = &self.keys;
-        let record = Record {
-            schedule: self.schedule.to_string(),
-            number: last.as_ref().map_or(0, |last| last.number.wrapping_add(1)),
+    /// Returns the record with which `next` starts. `modified` is the revision of `last`.
+    fn record_of(&self, next: NextRun, last: Option<&Record>, modified: i64, now: i64) -> Record {
+        let schedule = self.schedule.to_string();
+        let is_new_tick = next.attempt == 1 && next.request.is_none();
+        let skipped =
+            if is_new_tick { self.schedule.count_between(self.done(last), next.tick_ms) } else { 0 };
+
+        let overruns = match last {
+            Some(last) if last.schedule != schedule || self.options.missed == MissedTicks::All => None,
+            Some(last) if is_new_tick => {
+                OverrunStreak::after(last.overruns, &self.schedule, &last.run, modified, next.tick_ms)
+            }
+            last => last.and_then(|last| last.overruns),
+        };
+
+        Record {
+            schedule,
+            number: last.map_or(0, |last| last.number.wrapping_add(1)),
             done_ms: next.done_ms,
-            failing: last.clone().and_then(|last| last.without_claim().failures(modified)),
+            failing: last.and_then(|last| last.clone().without_claim().failures(modified)),
+            skipped_total: last.map_or(0, |last| last.skipped_total).wrapping_add(skipped.into()),
+            overruns,
             is_stopped: false,
             retry_ms: None,
             run: JobRun {
@@ -299,8 +315,15 @@ impl Job {
                 error: None,
                 started_ms: now,
                 ended_ms: None,
+                skipped,
             },
-        };
+        }
+    }
+
+    /// Returns the transaction that claims `next`, if the record `last` still has the revision `modified`.
+    fn claim_txn(&self, group: &Group, modified: i64, last: Option<Record>, next: NextRun, now: i64) -> Txn {
+        let keys = &self.keys;
+        let record = self.record_of(next, last.as_ref(), modified, now);
 
         // The view may not show a new pause yet.
         let paused = group.view.get(keys.paused.as_bytes()).map_or(0, |kv| kv.create_revision);
@@ -441,12 +464,23 @@ mod tests {
     fn record(schedule: &str, tick_ms: i64) -> Record {
         let runner = String::new();
         let state = RunState::Succeeded;
-        let run = JobRun { tick_ms, attempt: 1, runner, state, error: None, started_ms: 0, ended_ms: None };
+        let run = JobRun {
+            tick_ms,
+            attempt: 1,
+            runner,
+            state,
+            error: None,
+            started_ms: 0,
+            ended_ms: None,
+            skipped: 0,
+        };
         Record {
             schedule: schedule.to_owned(),
             number: 0,
             done_ms: None,
             failing: None,
+            skipped_total: 0,
+            overruns: None,
             is_stopped: false,
             retry_ms: None,
             run,

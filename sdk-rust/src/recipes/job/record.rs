@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::skips::OverrunStreak;
 use crate::error::{Error, ErrorKind, Result};
 use crate::kv::{KeyValue, Put};
 
@@ -78,6 +79,9 @@ pub struct JobRun {
     pub started_ms: i64,
     /// Time at which the work ended, if that was recorded.
     pub ended_ms: Option<i64>,
+    /// Number of ticks that were skipped just before this run. For a cron expression, counting stops at 1,000.
+    #[serde(default)]
+    pub skipped: u32,
 }
 
 /// The runs that have failed or crashed since the last success.
@@ -106,6 +110,12 @@ pub(super) struct Record {
     /// The failures before this run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failing: Option<FailureStreak>,
+    /// The sum of [`JobRun::skipped`] over all runs of the job.
+    #[serde(default)]
+    pub skipped_total: u64,
+    /// The overruns before this run, unless the job has recovered from them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub overruns: Option<OverrunStreak>,
     /// Whether the replica has given up the run because it stops. This distinguishes a deployment from a crash.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_stopped: bool,

@@ -2,6 +2,7 @@
 
 pub use super::record::FailureStreak;
 use super::record::{JobKeys, JobRun, Record};
+pub use super::skips::OverrunStreak;
 use crate::error::Result;
 use crate::kv::{Get, GetResponse, Order, SortBy};
 use crate::recipes::schedule::Schedule;
@@ -50,6 +51,10 @@ pub struct JobState {
     pub done_ms: Option<i64>,
     /// The failures since the last success, including the last run.
     pub failures: Option<FailureStreak>,
+    /// The overruns before the last run, if that had the current schedule.
+    pub overruns: Option<OverrunStreak>,
+    /// Number of ticks that the job has ever skipped.
+    pub skipped_total: u64,
     /// The record of the last run or the key of the oldest replica, if it holds other data.
     pub damage: Option<KeyAt>,
 }
@@ -80,7 +85,11 @@ impl JobState {
             self.schedule = Some(record.schedule.clone());
         }
         // The ticks of an earlier schedule say nothing about this one.
-        self.done_ms = (self.schedule.as_ref() == Some(&record.schedule)).then(|| record.done());
+        if self.schedule.as_ref() == Some(&record.schedule) {
+            self.done_ms = Some(record.done());
+            self.overruns = record.overruns;
+        }
+        self.skipped_total = record.skipped_total;
 
         // `failures` already has the start of the error.
         record.run.error = None;

@@ -147,5 +147,7 @@ pub fn lock(lock: &folkmoot_client::LockStatus) -> Value {
 }
 
 pub fn job_run(run: &folkmoot_client::JobRun) -> Value {
-    json!({ "tick": run.tick_ms, "attempt": run.attempt, "state": run.state, "error": run.error })
+    json!({
+        "tick": run.tick_ms, "attempt": run.attempt, "state": run.state, "error": run.error, "skipped": run.skipped,
+    })
 }

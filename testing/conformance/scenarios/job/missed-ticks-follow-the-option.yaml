@@ -1,7 +1,7 @@
 schema: 1
 id: job/missed-ticks-follow-the-option
 about: After a long break a job runs no missed tick, the latest one, or all of them, in its time zone.
-clauses: [J-3, J-6]
+clauses: [J-3, J-6, J-14]
 actors:
   a: {}
 steps:
@@ -29,6 +29,7 @@ steps:
     async: true
     save: all
   - {ctl: wait_until, args: {prefix: all/31503600000/1, count: 1}}
+  - {actor: a, op: client.last_run, args: {name: j}, expect: {result: {skipped: 0}}}
   - {cancel: all}
   - {ctl: wait_until, args: {prefix: j/members/, count: 0}}
   # A last run in 1970 makes the next ticks independent of the clock.
@@ -39,5 +40,6 @@ steps:
   - {actor: a, op: client.every, args: {name: j, schedule: 1h, key: latest/, hold: true}, async: true, save: latest}
   - {ctl: wait_until, args: {prefix: latest/, count: 1}}
   - {actor: a, op: client.last_run, args: {name: j}, expect: {result: {tick: {$gt: 1700000000000}}}}
+  - {actor: a, op: client.last_run, args: {name: j}, expect: {result: {skipped: {$gt: 470000}}}}
   - {cancel: latest}
   - {ctl: wait_until, args: {prefix: j/members/, count: 0}}

@@ -10,7 +10,8 @@ import org.jspecify.annotations.Nullable;
  * @param runner Label of the replica that claimed the tick.
  * @param error Text of the error, if the run failed.
  * @param endedMs Time at which the result was recorded, or null if there is none.
+ * @param skipped Number of ticks that were skipped just before this run.
  */
 public record JobRun(
         long tickMs, int attempt, String runner, RunState state, @Nullable String error, long startedMs,
-        @Nullable Long endedMs) {}
+        @Nullable Long endedMs, long skipped) {}

@@ -146,7 +146,10 @@ private fun of(it: RawLockStatus): LockStatus =
     LockStatus(it.name, of(it.holder), it.sinceMs, it.waiters.map(::of), it.kind)
 
 private fun of(it: RawJobRun): JobRun =
-    JobRun(it.tickMs, it.attempt.toInt(), it.runner, RunState.valueOf(it.state.name), it.error, it.startedMs, it.endedMs)
+    JobRun(
+        it.tickMs, it.attempt.toInt(), it.runner, RunState.valueOf(it.state.name), it.error, it.startedMs, it.endedMs,
+        it.skipped.toLong(),
+    )
 
 internal fun of(it: RawViewSnapshot): ViewSnapshot = ViewSnapshot(it.revision, it.stale, it.kvs.map(::of))
 

@@ -80,7 +80,9 @@ private fun show(it: Any?): Any? = when (it) {
     is Contender -> fields("owner" to it.owner, "token" to it.revision, "key" to it.key)
     is LockStatus ->
         fields("name" to it.name, "owner" to it.holder.owner, "waiters" to it.waiters.size, "kind" to it.kind)
-    is JobRun -> fields("tick" to it.tickMs, "attempt" to it.attempt, "state" to it.state, "error" to it.error)
+    is JobRun -> fields(
+        "tick" to it.tickMs, "attempt" to it.attempt, "state" to it.state, "error" to it.error, "skipped" to it.skipped,
+    )
     is ViewSnapshot -> fields("revision" to it.revision, "stale" to it.stale, "kvs" to it.kvs)
     is Release -> fields("number" to it.number, "kind" to it.kind, "message" to it.message, "paths" to it.paths)
     is ReaderStatus -> fields("labels" to it.labels, "release" to it.release, "state" to it.state)
