@@ -13,6 +13,8 @@ use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use tokio::sync::{mpsc, oneshot};
 
+mod work;
+
 /// Most problems of one kind that get a series of their own. Clients choose the names, and so their number.
 const NAMED_PER_KIND_MAX: usize = 100;
 /// A problem whose subject has a longer name is counted without it.
@@ -77,6 +79,7 @@ async fn answer(mut requests: mpsc::Receiver<Request>, connect: Connect, named_p
         Err(error) => return tracing::warn!(%error, "cannot start the survey of applications"),
     };
     let mut survey = Survey::new(client.clone(), Scope::all());
+    let mut meter = work::WorkMeter::new(named_per_kind_max);
 
     while let Some(mut request) = requests.recv().await {
         let problems = tokio::select! {
@@ -85,7 +88,8 @@ async fn answer(mut requests: mpsc::Receiver<Request>, connect: Connect, named_p
         };
         let findings = problems.map(|problems| Findings {
             counts: count(&problems, named_per_kind_max),
-            bytes_held: survey.bytes_held(),
+            work: meter.measure(survey.queue_depths(), survey.skipped_ticks()),
+            bytes_held: survey.bytes_held() + meter.bytes_held(),
         });
         let _ = request.send(findings.map_err(io::Error::other));
     }
@@ -101,9 +105,7 @@ fn count(problems: &[Problem], named_per_kind_max: usize) -> Vec<ProblemCount> {
         let active = problems.iter().filter(|problem| problem.kind == kind && !problem.is_dismissed);
         for (position, problem) in active.enumerate() {
             let mut subject = problem.subject.full_name();
-            // The format of metrics has no escape for most control characters.
-            let is_fit_for_label = subject.len() <= SUBJECT_BYTES_MAX && !subject.contains(char::is_control);
-            if position >= named_per_kind_max || !is_fit_for_label {
+            if position >= named_per_kind_max || !is_fit_for_label(&subject) {
                 subject.clear();
             }
             *by_subject.entry(subject).or_default() += 1;
@@ -113,6 +115,11 @@ fn count(problems: &[Problem], named_per_kind_max: usize) -> Vec<ProblemCount> {
         counts.extend(by_subject.into_iter().map(series));
     }
     counts
+}
+
+fn is_fit_for_label(subject: &str) -> bool {
+    // The format of metrics has no escape for most control characters.
+    subject.len() <= SUBJECT_BYTES_MAX && !subject.contains(char::is_control)
 }
 
 #[cfg(test)]

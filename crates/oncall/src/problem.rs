@@ -16,6 +16,8 @@ const GRACE: Duration = Duration::from_secs(10);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum ProblemKind {
+    /// The agent of a host is gone, or a declared host fails a check.
+    HostDown,
     /// The last instance of a service has crashed, or a declared service has vanished.
     ServiceLost,
     /// A service has instances, but no healthy one.
@@ -38,6 +40,8 @@ pub enum ProblemKind {
     JobWithoutReplica,
     /// A run of a job has not ended.
     JobRunsLong,
+    /// The runs of a job keep taking so long that ticks are skipped.
+    JobSkipsTicks,
     /// A reader has rejected a release.
     ReleaseRejected,
     /// Readers do not run the release that is meant for them.
@@ -58,7 +62,8 @@ pub enum ProblemKind {
 
 impl ProblemKind {
     /// All kinds, in their order.
-    pub const ALL: [Self; 19] = [
+    pub const ALL: [Self; 21] = [
+        Self::HostDown,
         Self::ServiceLost,
         Self::ServiceDown,
         Self::ElectionWithoutCandidate,
@@ -70,6 +75,7 @@ impl ProblemKind {
         Self::JobOverdue,
         Self::JobWithoutReplica,
         Self::JobRunsLong,
+        Self::JobSkipsTicks,
         Self::ReleaseRejected,
         Self::ReadersLag,
         Self::LockHeldLong,
@@ -83,6 +89,7 @@ impl ProblemKind {
     /// Returns the name of the kind in texts, JSON, labels and the keys of notes.
     pub fn name(self) -> &'static str {
         match self {
+            Self::HostDown => "host-down",
             Self::ServiceLost => "service-lost",
             Self::ServiceDown => "service-down",
             Self::ElectionWithoutCandidate => "election-without-candidate",
@@ -94,6 +101,7 @@ impl ProblemKind {
             Self::JobOverdue => "job-overdue",
             Self::JobWithoutReplica => "job-without-replica",
             Self::JobRunsLong => "job-runs-long",
+            Self::JobSkipsTicks => "job-skips-ticks",
             Self::ReleaseRejected => "release-rejected",
             Self::ReadersLag => "readers-lag",
             Self::LockHeldLong => "lock-held-long",
@@ -114,8 +122,10 @@ impl ProblemKind {
     pub fn default_threshold(self) -> Duration {
         match self {
             Self::ServiceLost | Self::ServiceDown | Self::ServiceBelowMinimum => GRACE,
-            Self::ElectionWithoutCandidate => GRACE,
-            Self::PartitionsUnowned | Self::JobOverdue | Self::JobWithoutReplica => MINUTE,
+            Self::HostDown | Self::ElectionWithoutCandidate => GRACE,
+            Self::PartitionsUnowned | Self::JobOverdue | Self::JobWithoutReplica | Self::JobSkipsTicks => {
+                MINUTE
+            }
             Self::ServiceFlapping | Self::ElectionFlapping | Self::ReadersLag => 5 * MINUTE,
             Self::LockHeldLong | Self::QueueOldMessage => 15 * MINUTE,
             // The least limit: it grows with the period of the job's schedule.
@@ -142,20 +152,24 @@ impl ProblemKind {
             Self::ServiceLost | Self::ServiceDown | Self::ServiceBelowMinimum | Self::ServiceFlapping => {
                 SubjectKind::Service
             }
-            Self::JobFailed | Self::JobOverdue | Self::JobWithoutReplica | Self::JobRunsLong => {
-                SubjectKind::Job
-            }
+            Self::JobFailed
+            | Self::JobOverdue
+            | Self::JobWithoutReplica
+            | Self::JobRunsLong
+            | Self::JobSkipsTicks => SubjectKind::Job,
             Self::ReleaseRejected | Self::ReadersLag | Self::RolloutForgotten => SubjectKind::Config,
             Self::QueueOldMessage | Self::QueueDeadLetters => SubjectKind::Queue,
             Self::ElectionWithoutCandidate | Self::ElectionFlapping => SubjectKind::Election,
+            Self::HostDown => SubjectKind::Host,
             Self::PartitionsUnowned => SubjectKind::Shards,
             Self::LockHeldLong => SubjectKind::Lock,
             Self::DamagedRecord | Self::Unchecked => return None,
         })
     }
 
-    fn next_step(self) -> &'static str {
+    pub(crate) fn next_step(self) -> &'static str {
         match self {
+            Self::HostDown => "Check the host and its network, and start its agent. The services may still be running.",
             Self::ServiceLost => "Read the log of the instance that ended last, and start the service again.",
             Self::ServiceDown => "Mend the cause that the instances report.",
             Self::ElectionWithoutCandidate => "Read the log of the last leader, and start a candidate.",
@@ -167,6 +181,7 @@ impl ProblemKind {
             Self::JobOverdue => "Read the logs of the job's replicas, and compare their clocks.",
             Self::JobWithoutReplica => "Start a replica, or pause or delete the job.",
             Self::JobRunsLong => "Stop the runner if it hangs, or else raise the threshold.",
+            Self::JobSkipsTicks => "Make the work faster, or schedule the job less often.",
             Self::ReleaseRejected => "Publish a corrected release, or roll this one back.",
             Self::ReadersLag => "Read the logs of the readers that run an older release.",
             Self::LockHeldLong => "Stop the holder if it hangs, or else raise the threshold.",
@@ -185,7 +200,8 @@ impl ProblemKind {
         let name = argument(&subject.name);
         let is_in_default_namespace = subject.full_name() == subject.name;
         let arguments = match self {
-            Self::ServiceLost
+            Self::HostDown
+            | Self::ServiceLost
             | Self::ServiceFlapping
             | Self::ElectionWithoutCandidate
             | Self::ElectionFlapping => {
@@ -198,7 +214,7 @@ impl ProblemKind {
             Self::ServiceDown | Self::ServiceBelowMinimum => {
                 format!("registry list --namespace={} {name}", shell_word(&subject.namespace))
             }
-            Self::JobFailed | Self::JobRunsLong => format!("job runs {name}"),
+            Self::JobFailed | Self::JobRunsLong | Self::JobSkipsTicks => format!("job runs {name}"),
             Self::JobOverdue | Self::JobWithoutReplica => format!("job list {name}"),
             Self::ReleaseRejected | Self::ReadersLag => format!("config readers {name}"),
             Self::RolloutForgotten => format!("config history {name}"),
@@ -234,6 +250,12 @@ pub struct Problem {
     pub revision: i64,
     /// Whether an operator has dismissed it.
     pub is_dismissed: bool,
+    /// The problems that this one has caused. They appear nowhere else in the list.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub effects: Vec<Problem>,
+    /// The host whose loss has caused it.
+    #[serde(skip)]
+    pub caused_by: Option<Subject>,
 }
 
 impl Problem {
@@ -254,6 +276,8 @@ impl Problem {
             next_step: kind.next_step().to_owned(),
             revision,
             is_dismissed: false,
+            effects: Vec::new(),
+            caused_by: None,
         }
     }
 

@@ -1,6 +1,7 @@
 //! The interface between a member and the survey behind `folkmoot_problems`. The survey builds on the SDK, so the
 //! binary supplies it.
 
+use std::collections::BTreeMap;
 use std::io;
 
 use futures_util::future::BoxFuture;
@@ -30,11 +31,24 @@ pub struct ProblemCount {
     pub count: u64,
 }
 
+/// The series of jobs and queues, by subject. The empty subject stands for all that are not listed by name.
+#[derive(Clone, Debug, Default)]
+pub struct WorkMetrics {
+    /// Ticks that jobs have skipped since the survey began.
+    pub skipped_ticks: BTreeMap<String, u64>,
+    /// Messages that are neither acknowledged nor dead.
+    pub queue_messages: BTreeMap<String, u64>,
+    /// Age of the oldest of them.
+    pub queue_age_seconds: BTreeMap<String, u64>,
+}
+
 /// The result of one round of a [`Survey`].
 #[derive(Clone, Debug, Default)]
 pub struct Findings {
     /// The series of the metric.
     pub counts: Vec<ProblemCount>,
+    /// The series of jobs and queues.
+    pub work: WorkMetrics,
     /// Estimated memory that the survey keeps for its next round.
     pub bytes_held: usize,
 }

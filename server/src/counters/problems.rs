@@ -2,13 +2,15 @@
 
 use std::time::Instant;
 
-use crate::config::problems::ProblemCount;
+use crate::config::problems::{ProblemCount, WorkMetrics};
 
 /// The problems of applications, as the leader has last found them.
 #[derive(Clone, Debug)]
 pub struct Surveyed {
     /// The series of `folkmoot_problems`.
     pub counts: Vec<ProblemCount>,
+    /// The series of jobs and queues.
+    pub work: WorkMetrics,
     /// End of the last round that succeeded. Before the first, the time at which this member began to survey.
     pub at: Instant,
 }

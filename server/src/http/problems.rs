@@ -12,7 +12,7 @@ use tokio::time::{sleep, timeout};
 use super::listener::Serves;
 use super::own_connection::connector;
 use super::router::Router;
-use crate::config::problems::{ProblemCount, Surveyor};
+use crate::config::problems::{Findings, Surveyor, WorkMetrics};
 use crate::counters::Surveyed;
 use crate::limits::{WorkLength, read_in_background};
 use crate::member::NodeHandle;
@@ -53,11 +53,11 @@ async fn survey(node: &NodeHandle, surveyor: &dyn Surveyor, was_failing: &mut bo
         return Ok(());
     }
     // The age also grows if no round ever succeeds.
-    let nothing_yet = || Surveyed { counts: Vec::new(), at: Instant::now() };
+    let nothing_yet = || Surveyed { counts: Vec::new(), work: WorkMetrics::default(), at: Instant::now() };
     node.counters().problems.lock().get_or_insert_with(nothing_yet);
 
     if !has_recipes(node, surveyor.prefixes()).await? {
-        publish(node, Vec::new());
+        publish(node, Findings::default());
         return Ok(());
     }
 
@@ -71,7 +71,7 @@ async fn survey(node: &NodeHandle, surveyor: &dyn Surveyor, was_failing: &mut bo
             let start = Instant::now();
             let findings = timeout(ROUND_TIME_MAX, survey.round()).await??;
             charge.set(findings.bytes_held);
-            publish(node, findings.counts);
+            publish(node, findings);
             if std::mem::take(was_failing) {
                 tracing::info!("checking the applications again");
             }
@@ -100,6 +100,6 @@ async fn has_recipes(node: &NodeHandle, prefixes: &'static [&'static str]) -> io
     found.await.map_err(|failure| io::Error::other(format!("{:?}", node.failed(failure))))
 }
 
-fn publish(node: &NodeHandle, counts: Vec<ProblemCount>) {
-    *node.counters().problems.lock() = Some(Surveyed { counts, at: Instant::now() });
+fn publish(node: &NodeHandle, Findings { counts, work, .. }: Findings) {
+    *node.counters().problems.lock() = Some(Surveyed { counts, work, at: Instant::now() });
 }

@@ -318,6 +318,10 @@ metrics! {
         };
     "folkmoot_issuers_failing" Gauge [] "Trusted issuers whose keys this member cannot refresh." =>
         |view, out| out.value(view.diagnostics.issuers.iter().filter(|issuer| issuer.failing_since_ms != 0).count());
+    "folkmoot_job_skipped_ticks_total" Counter ["subject"] "Ticks that jobs have skipped. Only the leader exports this." =>
+        |view, out| for (subject, value) in view.surveyed.iter().flat_map(|surveyed| &surveyed.work.skipped_ticks) {
+            out.labelled(&[subject], *value);
+        };
     "folkmoot_last_repair_timestamp_seconds" Gauge [] "End of this member's last repair; 0 for none." =>
         |view, out| out.value(view.diagnostics.repaired_time_ms as f64 / 1e3);
     "folkmoot_leases" Gauge [] "Leases." =>
@@ -357,6 +361,14 @@ metrics! {
     "folkmoot_problems_age_seconds" Gauge [] "Time since the leader has last checked the applications." =>
         |view, out| if let Some(surveyed) = &view.surveyed {
             out.value(surveyed.at.elapsed().as_secs());
+        };
+    "folkmoot_queue_messages" Gauge ["subject"] "Messages in queues, without dead letters. Only the leader exports this." =>
+        |view, out| for (subject, value) in view.surveyed.iter().flat_map(|surveyed| &surveyed.work.queue_messages) {
+            out.labelled(&[subject], *value);
+        };
+    "folkmoot_queue_oldest_message_age_seconds" Gauge ["subject"] "Age of the oldest message; 0 for none. Only the leader exports this." =>
+        |view, out| for (subject, value) in view.surveyed.iter().flat_map(|surveyed| &surveyed.work.queue_age_seconds) {
+            out.labelled(&[subject], *value);
         };
     "folkmoot_quota_compactions_total" Counter [] "Compactions that this member has caused because its database was near the quota." =>
         |view, out| out.value(view.metrics.engine.quota_compactions.get());

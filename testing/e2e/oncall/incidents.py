@@ -215,6 +215,16 @@ def job_runs_long(store, name):
     store.touch(name)
 
 
+def job_skips_ticks(store, name):
+    # Only for this job, because on a busy machine the others really skip some ticks too.
+    store.run("problems", "threshold", "job-skips-ticks", f"{THRESHOLD_SECONDS}s", name)
+    replica = store.start("every", name, "250ms", "--", "sleep", "0.5")
+    yield Expected("job-skips-ticks", cause="ticks were skipped", delay=7)
+    assert store.read("job", "runs", name)[0]["skipped"] > 0
+    stop(replica)
+    store.start("every", name, "1h", "--", "true")
+
+
 def job_without_replica(store, name):
     replica = store.start("every", name, "1h", "--", "true")
     store.has_keys(f"{name}/last")
@@ -325,7 +335,7 @@ def group_crashed(store, name):
 def queue_old_message(store, name):
     store.run("put", f".folkmoot/recipes/{name}/queue", "")
     store.run("put", f"{name}/items/1", SECRET)
-    yield Expected("queue-old-message", cause="1 message")
+    yield Expected("queue-old-message", cause="1 message, and no consumer")
     store.run("queue", "delete", name, 1)
 
 
@@ -358,6 +368,7 @@ INCIDENTS = [
     job_whose_runners_crash,
     job_overdue,
     job_runs_long,
+    job_skips_ticks,
     job_without_replica,
     release_rejected,
     release_rejected_by_a_reader_that_has_ended,

@@ -91,6 +91,26 @@ def test_subjects_are_named_on_request_and_raise_an_alert(site):
     until(lambda: not problems(member))
 
 
+def test_skipped_ticks_and_a_queue_without_a_consumer_are_measured(site):
+    member = site.member().start("--problem-metrics=subjects")
+    member.put(".folkmoot/recipes/mail/queue", "")
+    member.put("mail/items/1", "a")
+    member.put("mail/items/2", "b")
+    every = ["every", "slow", "100ms", "--endpoints", member.endpoint, "--", "sleep", "1"]
+    site.spawn(site.folkmoot, *every, log=site.folder / "job.log")
+
+    def value(name, subject):
+        found = re.search(rf'^folkmoot_{name}\{{subject="{subject}"\}} (\d+)$', metrics(member), re.M)
+        return found and int(found[1])
+
+    until(lambda: value("queue_messages", "mail") == 2 and value("queue_oldest_message_age_seconds", "mail"))
+    until(lambda: value("job_skipped_ticks_total", "slow"))
+    assert "the previous run took too long" in member.run("events", "job:slow")
+
+    member.run("delete", "--prefix", "mail/items/")
+    until(lambda: value("queue_messages", "mail") == value("queue_oldest_message_age_seconds", "mail") == 0)
+
+
 def test_a_store_without_recipes_receives_no_call(site):
     member = site.member().start()
     member.put("/registry/pods/default/web", "x")

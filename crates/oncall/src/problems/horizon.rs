@@ -40,14 +40,15 @@ struct Start {
 fn can_lose_start(kind: ProblemKind) -> bool {
     use ProblemKind::*;
     match kind {
-        ServiceLost | ServiceDown | ServiceBelowMinimum | PartitionsUnowned | JobWithoutReplica
+        HostDown | ServiceLost | ServiceDown | ServiceBelowMinimum | PartitionsUnowned | JobWithoutReplica
         | LockHeldLong => true,
         ServiceFlapping
         | ElectionWithoutCandidate
         | ElectionFlapping
         | JobFailed
         | JobOverdue
-        | JobRunsLong => false,
+        | JobRunsLong
+        | JobSkipsTicks => false,
         ReleaseRejected | ReadersLag | RolloutForgotten | QueueOldMessage | QueueDeadLetters => false,
         DamagedRecord | Unchecked => false,
     }

@@ -1,8 +1,9 @@
 //! Jobs that fail, are overdue, run too long, or have no replica.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use folkmoot_client::recipes::state::{FailureStreak, JobState, Ticks};
+use folkmoot_client::recipes::state::{FailureStreak, JobState, OverrunStreak, Ticks};
 use folkmoot_client::{Client, Keys, RecipeKind, Result};
 
 use super::tracked::{Departure, Entry, Stopwatch, Tracked, has_elapsed, recorded, run_lookups, time_of};
@@ -15,6 +16,8 @@ const RUN_PERIODS: u32 = 2;
 const RUN_MAX: Duration = Duration::from_secs(6 * 60 * 60);
 /// A single crash is no problem of a job with at most this period, because the next run shows whether it lasts.
 const FREQUENT_PERIOD_MAX: Duration = Duration::from_secs(5 * 60);
+/// Fewer overruns are no pattern.
+const OVERRUNS_MIN: u32 = 3;
 /// A last tick that lies this far in the future is no difference between clocks.
 const FUTURE_MAX: Duration = Duration::from_secs(10 * 60);
 /// The error of a schedule quotes it, and is kept for each job.
@@ -44,6 +47,7 @@ struct Thresholds {
     failed: Duration,
     overdue: Duration,
     runs_long: Duration,
+    skips_ticks: Duration,
     without_replica: Duration,
 }
 
@@ -56,6 +60,7 @@ impl Thresholds {
             failed: threshold(ProblemKind::JobFailed),
             overdue: threshold(ProblemKind::JobOverdue),
             runs_long: by_operator.unwrap_or_else(by_schedule),
+            skips_ticks: threshold(ProblemKind::JobSkipsTicks),
             without_replica: threshold(ProblemKind::JobWithoutReplica),
         }
     }
@@ -99,6 +104,11 @@ impl Jobs {
         }
         self.0.report_faults(found);
         Ok(())
+    }
+
+    pub(super) fn skipped_ticks(&mut self) -> BTreeMap<String, u64> {
+        let intact = self.0.readable().filter(|entry| entry.state.damage.is_none());
+        intact.map(|entry| (entry.subject.name.clone(), entry.state.skipped_total)).collect()
     }
 
     pub(super) fn bytes_held(&self) -> usize {
@@ -202,6 +212,14 @@ fn describe_failures(streak: &FailureStreak) -> String {
     }
 }
 
+fn describe_overruns(streak: &OverrunStreak) -> String {
+    let seconds = Duration::from_millis(streak.duration_ms.unsigned_abs()).as_secs_f64();
+    format!(
+        "{} ticks were skipped because runs take longer than the schedule allows. The last slow run took {seconds:.1} s.",
+        streak.ticks
+    )
+}
+
 fn describe_absence(last_replica: Option<&Departure>) -> String {
     match last_replica {
         Some(departure) if departure.is_expiry => {
@@ -249,6 +267,16 @@ fn judge(
         if !is_excused && has_elapsed(streak.since_ms, now_ms, thresholds.failed) {
             report(ProblemKind::JobFailed, streak.revision, Some(streak.since_ms), describe_failures(streak));
         }
+    }
+
+    // Time after the last overrun doesn't count, so a short streak can't age into a problem.
+    if let Some(streak) = &job.overruns
+        && streak.runs >= OVERRUNS_MIN
+        && has_elapsed(streak.since_ms, streak.until_ms, thresholds.skips_ticks)
+    {
+        // The store may have been restored to an earlier revision.
+        let revision = streak.revision.min(job.revision);
+        report(ProblemKind::JobSkipsTicks, revision, Some(streak.since_ms), describe_overruns(streak));
     }
 
     if lacks_replica(job) {
@@ -305,6 +333,7 @@ mod tests {
             error: None,
             started_ms: 0,
             ended_ms: Some(1000),
+            skipped: 0,
         };
         JobState {
             revision: 7,
@@ -326,6 +355,7 @@ mod tests {
             failed: Duration::ZERO,
             overdue: ONE_MINUTE,
             runs_long: run_limit(history.period),
+            skips_ticks: ONE_MINUTE,
             without_replica: ONE_MINUTE,
         };
         let subject = Subject::new(SubjectKind::Job, "j");
@@ -357,6 +387,17 @@ mod tests {
             let job = JobState { claim_revision: Some(7), ..healthy(schedule) };
             assert_eq!(problems(&job, None, limit_ms - 1), []);
             assert_eq!(problems(&job, None, limit_ms), [(JobRunsLong, Some(0))]);
+        }
+    }
+
+    #[test]
+    fn overruns_are_a_problem_once_they_have_recurred_for_the_threshold() {
+        for (runs, lasted_ms, is_problem) in [(3, MINUTE, true), (2, HOUR, false), (50, MINUTE - 1, false)] {
+            let streak =
+                OverrunStreak { since_ms: 5, until_ms: 5 + lasted_ms, runs, ..OverrunStreak::default() };
+            let job = JobState { overruns: Some(streak), ..healthy("86400s") };
+            let expected = is_problem.then_some((ProblemKind::JobSkipsTicks, Some(5)));
+            assert_eq!(problems(&job, None, 2 * HOUR), Vec::from_iter(expected));
         }
     }
 

@@ -8,6 +8,7 @@
 //! - A source that fails or hangs becomes a problem of the kind `unchecked`, and hides no other source.
 //! - A round may be cancelled at any point. The next one then continues, or reads again.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use folkmoot_client::{Client, Error, ErrorKind, Get, Keys, RecipeKind, Result};
@@ -31,6 +32,7 @@ mod shards;
 mod tracked;
 
 pub use crate::problem::{Problem, ProblemKind};
+pub use queues::QueueDepth;
 pub use services::Services;
 
 /// Longest round of [`Survey::problems`].
@@ -170,6 +172,16 @@ impl Survey {
         outcome
     }
 
+    /// Returns the queues that the last round has read, sorted by name.
+    pub fn queue_depths(&mut self) -> Vec<QueueDepth> {
+        self.cache.queues.depths(Timestamp::now().as_millisecond())
+    }
+
+    /// Returns how many ticks each job of the last round has ever skipped.
+    pub fn skipped_ticks(&mut self) -> BTreeMap<String, u64> {
+        self.cache.jobs.skipped_ticks()
+    }
+
     /// Estimates the memory that the survey holds between rounds.
     pub fn bytes_held(&self) -> usize {
         let Cache { horizon, index, elections, jobs, releases, locks, shards, queues, .. } = &self.cache;
@@ -301,7 +313,7 @@ fn is_outage(error: &Error) -> bool {
     )
 }
 
-/// Marks the dismissed problems, sorts the list, and bounds it.
+/// Marks the dismissed problems, sorts and bounds the list, and moves effects below their cause.
 fn arrange(mut found: Vec<Problem>, notes: &Notes, now_ms: i64) -> Vec<Problem> {
     for problem in &mut found {
         problem.is_dismissed = notes.is_dismissed(problem, now_ms);
@@ -325,7 +337,7 @@ fn arrange(mut found: Vec<Problem>, notes: &Notes, now_ms: i64) -> Vec<Problem> 
 
     // The sort is stable, so the subjects of one kind stay in order.
     list.sort_by_key(|problem| (problem.is_dismissed, problem.kind));
-    list
+    services::fold_effects(list)
 }
 
 /// Returns a duration in milliseconds.

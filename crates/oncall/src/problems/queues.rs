@@ -19,6 +19,17 @@ const SEARCHED_BYTES_MAX: usize = 16 << 10;
 /// Length from which a part of a word counts as a quote. Libraries shorten the values that they quote.
 const FRAGMENT_CHARS: usize = 6;
 
+/// The messages of a queue that are neither acknowledged nor dead.
+#[derive(Clone, Debug)]
+pub struct QueueDepth {
+    /// Name of the queue.
+    pub name: String,
+    /// Their number.
+    pub messages: u64,
+    /// Age of the oldest one; zero in an empty queue.
+    pub age: Duration,
+}
+
 /// The source of the problems of queues.
 #[derive(Default)]
 pub(super) struct Queues(Tracked<QueueState, History>);
@@ -64,6 +75,19 @@ impl Queues {
         }
         self.0.report_faults(found);
         Ok(())
+    }
+
+    pub(super) fn depths(&mut self, now_ms: i64) -> Vec<QueueDepth> {
+        let mut depths = Vec::new();
+        for Entry { subject, state, history, stopwatch, .. } in self.0.readable() {
+            // An empty queue has no lookup, unless it has dead letters.
+            let history = history.as_ref().filter(|_| state.messages > 0);
+            let since_ms =
+                history.map_or(now_ms, |history| history.oldest.since_ms.unwrap_or(stopwatch.first_seen_ms));
+            let age = Duration::from_millis(now_ms.saturating_sub(since_ms).try_into().unwrap_or(0));
+            depths.push(QueueDepth { name: subject.name.clone(), messages: state.messages, age });
+        }
+        depths
     }
 
     pub(super) fn bytes_held(&self) -> usize {
@@ -173,8 +197,13 @@ fn judge_oldest(
     }
 
     let messages = counted(queue.messages, "message");
-    let cause =
-        format!("It has {messages}, and consumers hold {}. The oldest {}", queue.held, oldest.describe());
+    let consumers = match queue.held {
+        0 => "no consumer is working on any".to_owned(),
+        // More consumers wouldn't help a message that fails or hangs.
+        held if oldest.attempts > 1 || held >= queue.messages => format!("consumers are working on {held}"),
+        held => format!("consumers are working on {held} but don't keep up"),
+    };
+    let cause = format!("It has {messages}, and {consumers}. The oldest {}", oldest.describe());
     Some(Problem::new(ProblemKind::QueueOldMessage, subject.clone(), revision, oldest.since_ms, cause))
 }
 

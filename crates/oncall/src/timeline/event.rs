@@ -44,6 +44,14 @@ event_kinds! {
     InstanceDeregistered = "instance-deregistered",
     /// The lease of an instance expired, or it ended while it was down.
     InstanceLost = "instance-lost",
+    /// A host appeared.
+    HostJoined = "host-joined",
+    /// The health of a host changed, or its agent stopped or restarted.
+    HostChanged = "host-changed",
+    /// A host was removed in order.
+    HostLeft = "host-left",
+    /// The lease of a host's agent expired.
+    HostLost = "host-lost",
     /// A release for all readers, also of a schema alone.
     ReleasePublished = "release-published",
     /// A release that restores an earlier one.
@@ -82,6 +90,8 @@ event_kinds! {
     RunFailed = "run-failed",
     /// A run lost its claim before it recorded a result.
     RunInterrupted = "run-interrupted",
+    /// Ticks were skipped before the run that has just started.
+    TicksSkipped = "ticks-skipped",
     /// A message used up its attempts.
     DeadLetterAdded = "dead-letter-added",
     /// A dead letter was retried or deleted.

@@ -30,7 +30,9 @@ pub(super) fn event(
     let is_creation = change.create_revision == change.revision;
     let (kind, text) = match (key, &change.value) {
         (JobKey::Last, Some(value)) => match JobKey::run(value) {
-            Ok(Some(run)) if change.previous != change.value => return end_of_run(job, &run, change),
+            Ok(Some(run)) if change.previous != change.value => {
+                return end_of_run(job, &run, change).or_else(|| skipped_ticks(job, &run, change));
+            }
             Ok(None) if is_creation => (EventKind::JobCreated, format!("Job {name} was created")),
             Ok(_) => return None,
             Err(_) => return Some(Event::damaged(change, job)),
@@ -66,6 +68,23 @@ fn end_of_run(job: &Subject, run: &JobRun, change: &KeyChange) -> Option<Event> 
 
     let event = Event::of(change, kind, job, &text).about(&run.runner);
     Some(Event { is_bad: kind == EventKind::RunFailed, ..event })
+}
+
+/// Returns the ticks that were skipped before a run that starts with this change.
+fn skipped_ticks(job: &Subject, run: &JobRun, change: &KeyChange) -> Option<Event> {
+    let record = change.value.as_ref()?;
+    // A replica that stops writes the record of its running tick again.
+    if run.skipped == 0 || JobKey::is_stopped(record) {
+        return None;
+    }
+
+    let earlier_overrun_ms = change.previous.as_ref().and_then(JobKey::last_overrun_ms);
+    let is_overrun = JobKey::last_overrun_ms(record) > earlier_overrun_ms;
+    let cause =
+        if is_overrun { "the previous run took too long" } else { "it was paused, or no replica was ready" };
+    let noun = if run.skipped == 1 { "tick" } else { "ticks" };
+    let text = format!("Job {} skipped {} {noun}: {cause}", job.name, run.skipped);
+    Some(Event { is_bad: is_overrun, ..Event::of(change, EventKind::TicksSkipped, job, &text) })
 }
 
 fn interrupted(job: &Subject, deletion: &KeyChange, lookups: &Lookups) -> Event {

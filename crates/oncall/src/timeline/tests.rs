@@ -96,6 +96,29 @@ impl Timeline {
 }
 
 #[test]
+fn a_host_has_its_own_events_and_a_lost_instance_names_it() {
+    const HOST: &str = "services/prod.nodes/n1/agent";
+    let up = json!({"Addr": "10.0.0.7:80", "Metadata": {"health": "UP", "node": "n1"}}).to_string();
+    let stopped = up.replace("UP", "DRAINING");
+
+    for (change, text) in [
+        (create(HOST, &up), "Host prod/n1 joined, and is UP."),
+        (change(HOST, Some(&up), Some(&up)), ""),
+        (change(HOST, Some(&up), Some(&instance("DOWN", "disk"))), "! Host prod/n1 is now DOWN: disk."),
+        (change(HOST, Some(&up), Some(&stopped)), "The agent of host prod/n1 stopped."),
+        (expire(HOST, &stopped), "Host prod/n1 left."),
+        (expire(HOST, &up), "! The agent of host prod/n1 crashed or was cut off (its lease expired)."),
+    ] {
+        let changes = [change];
+        assert_eq!(Timeline::new(&Scope::all(), Some("host:prod/n1")).text(&changes), text);
+        assert_eq!(Timeline::new(&Scope::all(), Some("service:")).text(&changes), "");
+    }
+
+    let lost = Timeline::of_all().text(&[expire(INSTANCE, &up)]);
+    assert_eq!(lost, "! Instance a of service prod/web was lost with its agent on host n1.");
+}
+
+#[test]
 fn an_instance_has_an_event_for_each_change_that_its_callers_see() {
     let up = instance("UP", "");
     let down = instance("DOWN", "status 503");
@@ -123,6 +146,22 @@ fn an_instance_has_an_event_for_each_change_that_its_callers_see() {
     ];
     for (change, text) in cases {
         assert_eq!(Timeline::of_all().text(&[change]), text);
+    }
+}
+
+#[test]
+fn skipped_ticks_are_reported_once_and_are_bad_only_after_an_overrun() {
+    let record =
+        |state, fields: &str| run(state, None).replacen('{', &format!(r#"{{"skipped":2,{fields},"#), 1);
+    let earlier = r#""overruns":{"until_ms":5}"#;
+    let previous = record("succeeded", earlier);
+    for (fields, text) in [
+        (r#""overruns":{"until_ms":9}"#, "! Job bill skipped 2 ticks: the previous run took too long."),
+        (earlier, "Job bill skipped 2 ticks: it was paused, or no replica was ready."),
+        (r#""is_stopped":true"#, ""),
+    ] {
+        let start = change("bill/last", Some(&previous), Some(&record("running", fields)));
+        assert_eq!(Timeline::of_all().text(&[start]), text);
     }
 }
 
