@@ -153,6 +153,7 @@ impl Agent {
     /// Closes the listeners and saves the views. The registered instances stay until their lease expires.
     pub async fn stop(mut self) {
         self.tasks.shutdown().await;
+        self.api.local.announce_stop().await;
         self.api.local.flush().await;
         for namespace in self.api.catalog.with_nodes() {
             namespace.save(&self.disk).await;
