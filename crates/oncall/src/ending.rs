@@ -17,6 +17,8 @@ pub(crate) enum Ending {
     Orderly,
     /// Its lease has expired: the process has died, or was cut off.
     Expired,
+    /// The lease of the agent on this host has expired. The process itself may still run.
+    AgentLost(String),
     /// Its lease has expired, because the API token of this name had.
     LockedOut(String),
     /// It has deregistered while it was down, for this reason. The reason may be empty.
@@ -47,15 +49,27 @@ fn read_instance(change: &KeyChange, value: &Bytes, lease: i64) -> Option<Instan
 /// Returns how the instance whose key `deletion` has removed has ended.
 pub(crate) fn of_instance(deletion: &KeyChange) -> Ending {
     let last = instance_before(deletion);
+    let agent = last.as_ref().and_then(agent_of);
     match last.map(|instance| (instance.health, instance.reason)) {
         // A supervisor may kill a process that drains for too long. It received no requests by then.
         Some((Health::Draining | Health::Maintenance, _)) => Ending::Orderly,
         _ if deletion.stamp.is_expiry => {
-            deletion.stamp.expired_token.clone().map_or(Ending::Expired, Ending::LockedOut)
+            let lockout = deletion.stamp.expired_token.clone().map(Ending::LockedOut);
+            lockout.or(agent.map(Ending::AgentLost)).unwrap_or(Ending::Expired)
         }
         Some((Health::Down, reason)) => Ending::Failed(reason),
         _ => Ending::Orderly,
     }
+}
+
+/// Returns the host whose agent has registered an instance, in lower case as in the key of that host.
+pub(crate) fn agent_of(instance: &Instance) -> Option<String> {
+    (!instance.node.is_empty()).then(|| instance.node.to_ascii_lowercase())
+}
+
+/// Says that an instance has expired together with the agent that had registered it.
+pub(crate) fn describe_lost_agent(instance: &str, host: &str) -> String {
+    format!("{instance} was lost with its agent on host {host}")
 }
 
 /// Says why the lease of `holder` has expired.

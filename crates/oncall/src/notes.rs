@@ -173,7 +173,10 @@ impl Notes {
         match problem.kind {
             // Its start moves on with the window of the history.
             kind if kind.is_flapping() => is_recent,
-            ProblemKind::ServiceLost | ProblemKind::ServiceDown | ProblemKind::ServiceBelowMinimum => {
+            ProblemKind::HostDown
+            | ProblemKind::ServiceLost
+            | ProblemKind::ServiceDown
+            | ProblemKind::ServiceBelowMinimum => {
                 match problem.since_ms {
                     // A new reason rewrites the record of an instance, but leaves the start of its state.
                     Some(since_ms) => is_after_start || since_ms < dismissed_ms,
@@ -196,11 +199,11 @@ impl Notes {
     }
 }
 
-/// Returns the service whose keys have this prefix.
+/// Returns the service or the host whose keys have this prefix.
 pub(crate) fn service_of(prefix: &str) -> Option<Subject> {
     let (namespace, name) = prefix.strip_prefix("services/")?.strip_suffix('/')?.split_once('/')?;
     let is_valid = !namespace.is_empty() && !name.is_empty() && !name.contains('/');
-    is_valid.then(|| Subject::service(namespace, name))
+    is_valid.then(|| Subject::in_registry(namespace, name))
 }
 
 /// Returns the subject and a sentence for the timeline, if `change` is that of a note.
@@ -257,7 +260,7 @@ fn prefix_of(subject: &Subject) -> Result<String> {
     };
 
     let Subject { namespace, name, .. } = subject;
-    if subject.kind == SubjectKind::Service && service_of(&prefix).as_ref() != Some(subject) {
+    if subject.kind.has_namespace() && service_of(&prefix).as_ref() != Some(subject) {
         let text = "namespace and service must not be empty or contain a slash";
         return Err(Error::invalid(format!("{text} namespace={namespace:?} service={name:?}")));
     }
@@ -274,7 +277,7 @@ fn prefix_of(subject: &Subject) -> Result<String> {
 /// write its notes.
 pub async fn expect(client: &Client, service: &Subject, minimum: Option<u32>) -> Result<()> {
     let is_foreign = Layout::of(&service.namespace).is_foreign();
-    if service.kind != SubjectKind::Service || is_foreign {
+    if !service.kind.has_namespace() || is_foreign {
         let text = "only a service below services/ can have a minimum";
         return Err(Error::invalid(format!("{text} subject={:?}", service.to_string())));
     }

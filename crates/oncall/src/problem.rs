@@ -169,7 +169,9 @@ impl ProblemKind {
 
     pub(crate) fn next_step(self) -> &'static str {
         match self {
-            Self::HostDown => "Check the host and its network, and start its agent. The services may still be running.",
+            Self::HostDown => {
+                "Check the host and its network, and start its agent. The services may still be running."
+            }
             Self::ServiceLost => "Read the log of the instance that ended last, and start the service again.",
             Self::ServiceDown => "Mend the cause that the instances report.",
             Self::ElectionWithoutCandidate => "Read the log of the last leader, and start a candidate.",

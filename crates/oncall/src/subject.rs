@@ -6,6 +6,8 @@ use serde::{Deserialize, Serialize};
 
 /// The namespace of a service that names none.
 const DEFAULT_NAMESPACE: &str = "default";
+/// Appended to a namespace, it gives the one with the records of its hosts (decision 72).
+const HOSTS_SUFFIX: &str = ".nodes";
 
 /// The kind of a [`Subject`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
@@ -13,6 +15,8 @@ const DEFAULT_NAMESPACE: &str = "default";
 pub enum SubjectKind {
     /// A service of the registry.
     Service,
+    /// A machine and its agent, which Consul's API calls a node.
+    Host,
     /// A namespace of configuration.
     Config,
     /// A scheduled job.
@@ -31,8 +35,9 @@ pub enum SubjectKind {
 
 impl SubjectKind {
     /// All kinds.
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 9] = [
         Self::Service,
+        Self::Host,
         Self::Config,
         Self::Job,
         Self::Election,
@@ -42,10 +47,16 @@ impl SubjectKind {
         Self::Store,
     ];
 
+    /// Returns whether the subjects of this kind belong to a namespace of the registry.
+    pub fn has_namespace(self) -> bool {
+        matches!(self, Self::Service | Self::Host)
+    }
+
     /// Returns the name of the kind in texts, JSON and labels.
     pub fn name(self) -> &'static str {
         match self {
             Self::Service => "service",
+            Self::Host => "host",
             Self::Config => "config",
             Self::Job => "job",
             Self::Election => "election",
@@ -62,7 +73,7 @@ impl SubjectKind {
 pub struct Subject {
     /// Its kind.
     pub kind: SubjectKind,
-    /// Namespace of a service; empty for all other kinds.
+    /// Namespace of a service or a host; empty for all other kinds.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub namespace: String,
     /// Its name. It comes from the store, so it may contain any character. Empty for the cluster as a whole.
@@ -70,7 +81,7 @@ pub struct Subject {
 }
 
 impl Subject {
-    /// Creates a subject of any kind except a service.
+    /// Creates a subject of any kind except a service or a host.
     pub fn new(kind: SubjectKind, name: impl Into<String>) -> Self {
         Self { kind, namespace: String::new(), name: name.into() }
     }
@@ -78,6 +89,24 @@ impl Subject {
     /// Creates the subject of a service.
     pub fn service(namespace: impl Into<String>, name: impl Into<String>) -> Self {
         Self { kind: SubjectKind::Service, namespace: namespace.into(), name: name.into() }
+    }
+
+    /// Creates the subject of a host.
+    pub fn host(namespace: impl Into<String>, name: impl Into<String>) -> Self {
+        Self { kind: SubjectKind::Host, namespace: namespace.into(), name: name.into() }
+    }
+
+    /// Returns the service or the host whose keys lie below `services/<namespace>/<name>/`.
+    pub fn in_registry(namespace: &str, name: &str) -> Self {
+        match Self::namespace_of_hosts(namespace) {
+            Some(namespace) => Self::host(namespace, name),
+            None => Self::service(namespace, name),
+        }
+    }
+
+    /// Returns the namespace whose hosts are stored in the namespace `stored`; `None` if that one has services.
+    pub fn namespace_of_hosts(stored: &str) -> Option<&str> {
+        stored.strip_suffix(HOSTS_SUFFIX).filter(|namespace| !namespace.is_empty())
     }
 
     /// Returns the name as people type it: that of a service begins with its namespace, unless that is the default.
@@ -94,6 +123,7 @@ impl Subject {
         match kind {
             SubjectKind::Store => None,
             SubjectKind::Service => Some(format!("services/{namespace}/{name}/")),
+            SubjectKind::Host => Some(format!("services/{namespace}{HOSTS_SUFFIX}/{name}/")),
             SubjectKind::Config => Some(format!("config/{name}/")),
             _ => Some(format!("{name}/")),
         }
@@ -104,7 +134,7 @@ impl Subject {
     pub fn is_selected_by(&self, selector: &str) -> bool {
         let is_named = |name: &str| {
             let in_namespace = name.split_once('/') == Some((&self.namespace, &self.name));
-            name == self.name || (self.kind == SubjectKind::Service && in_namespace)
+            name == self.name || (self.kind.has_namespace() && in_namespace)
         };
         let after_kind = selector.strip_prefix(self.kind.name()).and_then(|rest| rest.strip_prefix(':'));
         is_named(selector) || after_kind.is_some_and(|name| name.is_empty() || is_named(name))

@@ -47,6 +47,7 @@ enum ProblemCommand {
 Examples:
   folkmoot problems
   folkmoot problems prod/payments                  of one service
+  folkmoot problems host:                          of all hosts and their agents
   folkmoot problems job: --all                     of all jobs
   folkmoot problems -w json | jq -r '.[].next_step'")]
     List {
@@ -205,19 +206,29 @@ async fn survey_in_rounds(context: &Context, store: &Client, selector: Option<&s
         }
         problems = survey.problems_until(next_deadline()).await?;
     }
+
+    // Someone who asks about a service gets its outage, even if a host has caused it.
+    if let Some(selector) = selector {
+        let others = problems.iter_mut().filter(|problem| !problem.subject.is_selected_by(selector));
+        let effects: Vec<_> = others.flat_map(|problem| std::mem::take(&mut problem.effects)).collect();
+        problems.extend(effects);
+        problems.sort_by_key(|problem| (problem.is_dismissed, problem.kind));
+    }
     Ok(problems)
 }
 
-/// Returns the services that a selector names; `None` if they may be in any namespace.
+/// Returns the services and hosts that a selector names; `None` if they may be in any namespace.
 fn selected_services(selector: &str) -> Option<Vec<Subject>> {
     let after = |kind: SubjectKind| selector.strip_prefix(kind.name())?.strip_prefix(':');
     let name = match after(SubjectKind::Service) {
         Some(name) => name,
+        // Any service may have had an instance on the host.
+        None if after(SubjectKind::Host).is_some() => return None,
         None if SubjectKind::ALL.into_iter().any(|kind| after(kind).is_some()) => return Some(Vec::new()),
         None => selector,
     };
-    let (namespace, service) = name.split_once('/')?;
-    Some(vec![Subject::service(namespace, service)])
+    let (namespace, name) = name.split_once('/')?;
+    Some(vec![Subject::service(namespace, name), Subject::host(namespace, name)])
 }
 
 fn print_list(
@@ -302,11 +313,11 @@ impl ThresholdArgs {
 /// Returns the subject of this kind that a selector names. It need not exist yet.
 fn parse_subject(kind: SubjectKind, selector: &str) -> Subject {
     let name = selector.strip_prefix(&format!("{}:", kind.name())).unwrap_or(selector);
-    if kind != SubjectKind::Service {
+    if !kind.has_namespace() {
         return Subject::new(kind, name);
     }
-    let (namespace, service) = name.split_once('/').unwrap_or(("default", name));
-    Subject::service(namespace, service)
+    let (namespace, name) = name.split_once('/').unwrap_or(("default", name));
+    Subject { kind, namespace: namespace.to_owned(), name: name.to_owned() }
 }
 
 #[cfg(test)]
@@ -337,6 +348,7 @@ mod tests {
             (SubjectKind::Service, "api", "services/default/api/"),
             (SubjectKind::Service, "service:prod/api", "services/prod/api/"),
             (SubjectKind::Job, "job:billing/invoices", "billing/invoices/"),
+            (SubjectKind::Host, "host:prod/n1", "services/prod.nodes/n1/"),
             (SubjectKind::Config, "shop", "config/shop/"),
         ] {
             let subject = parse_subject(kind, selector);

@@ -256,7 +256,7 @@ impl RegistryArgs {
                 set_health(context, &registry.await?, &namespace, &service, &ids, health).await
             }
             RegistryCommand::Expect { service, min } => {
-                expect(context, &Subject::service(&namespace, service), min).await
+                expect(context, &Subject::in_registry(&namespace, &service), min).await
             }
             RegistryCommand::Watch { service } => {
                 let follow = async { watch(context, &registry.await?, &service).await };
@@ -520,7 +520,7 @@ async fn note_no_services(context: &Context, namespace: &str) -> Result<()> {
     let mut namespaces = context.store().await?.folders("services/").await;
     if let Ok(names) = &mut namespaces {
         // These hold the records of agents, and no services.
-        names.retain(|name| !name.ends_with(".nodes"));
+        names.retain(|name| Subject::namespace_of_hosts(name).is_none());
     }
     note_empty(&format!("no services in {namespace:?}"), "namespaces", namespaces);
     Ok(())

@@ -40,8 +40,8 @@ struct Start {
 fn can_lose_start(kind: ProblemKind) -> bool {
     use ProblemKind::*;
     match kind {
-        HostDown | ServiceLost | ServiceDown | ServiceBelowMinimum | PartitionsUnowned | JobWithoutReplica
-        | LockHeldLong => true,
+        HostDown | ServiceLost | ServiceDown | ServiceBelowMinimum | PartitionsUnowned
+        | JobWithoutReplica | LockHeldLong => true,
         ServiceFlapping
         | ElectionWithoutCandidate
         | ElectionFlapping

@@ -7,12 +7,12 @@ use super::event::{Event, EventKind, detail, with_detail};
 use crate::ending::{self, Ending};
 use crate::subject::Subject;
 
-/// Returns the service and the id, if `key` is that of an instance.
+/// Returns the service or host and the id, if `key` is that of an instance.
 pub(super) fn parse_key(key: &str) -> Option<(Subject, &str)> {
     let (namespace, rest) = key.strip_prefix("services/")?.split_once('/')?;
     let (service, id) = rest.split_once('/')?;
     let has_names = !namespace.is_empty() && !service.is_empty();
-    has_names.then(|| (Subject::service(namespace, service), id))
+    has_names.then(|| (Subject::in_registry(namespace, service), id))
 }
 
 /// Returns the event of a change of an instance's key; `None` if callers see no difference.
@@ -50,6 +50,7 @@ fn ended(service: &Subject, instance: &str, deletion: &KeyChange) -> Event {
     let lost = |text: String| Event::of(deletion, EventKind::InstanceLost, service, &text).bad();
     match ending::of_instance(deletion) {
         Ending::Expired => lost(format!("{instance} was lost: its lease expired")),
+        Ending::AgentLost(host) => lost(ending::describe_lost_agent(instance, &host)),
         Ending::LockedOut(token) => lost(ending::describe_expiry(instance, Some(&token))),
         Ending::Failed(reason) => lost(with_detail(format!("{instance} ended while it was DOWN"), &reason)),
         Ending::Orderly => {
@@ -69,7 +70,7 @@ fn arrival(instance: &Instance) -> String {
     format!("at {}{version}, and is {}", instance.addr(), state(instance))
 }
 
-fn state(instance: &Instance) -> String {
+pub(super) fn state(instance: &Instance) -> String {
     with_detail(name_of(instance.health).to_owned(), &instance.reason)
 }
 

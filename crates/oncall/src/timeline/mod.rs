@@ -6,6 +6,7 @@
 mod event;
 mod follower;
 mod history;
+mod hosts;
 mod instances;
 mod jobs;
 mod lookups;

@@ -27,7 +27,7 @@ impl Selection {
         for (kind, name) in candidates(selector) {
             let Some(prefix) = prefix_of(kind, name) else { continue };
             index.push(format!("{CATALOG_PREFIX}{prefix}"));
-            if matches!(kind, SubjectKind::Service | SubjectKind::Config) {
+            if matches!(kind, SubjectKind::Service | SubjectKind::Host | SubjectKind::Config) {
                 records.push(prefix);
             }
         }
@@ -86,8 +86,8 @@ fn candidates(selector: Option<&str>) -> Vec<(SubjectKind, &str)> {
 fn prefix_of(kind: SubjectKind, name: &str) -> Option<String> {
     match (kind, name) {
         (SubjectKind::Store, _) => None,
-        (SubjectKind::Service, _) => match name.split_once('/') {
-            Some((namespace, service)) => Subject::service(namespace, service).prefix(),
+        (SubjectKind::Service | SubjectKind::Host, _) => match name.split_once('/') {
+            Some((namespace, name)) => Subject { kind, ..Subject::service(namespace, name) }.prefix(),
             // A name alone selects the service in every namespace, also in one that has no key left.
             None => Some(SERVICES.to_owned()),
         },

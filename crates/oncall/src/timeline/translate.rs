@@ -7,7 +7,7 @@ use super::event::{Event, EventKind};
 use super::lookups::Lookups;
 use super::recipes::Recipes;
 use super::selection::Selection;
-use super::{instances, jobs, releases};
+use super::{hosts, instances, jobs, releases};
 use crate::notes;
 use crate::subject::SubjectKind;
 
@@ -34,10 +34,13 @@ pub(super) fn revision(
             events.push(jobs::dead_letter(&queue, id, change));
         } else if let Some(event) = recipes.end_leader(key, change) {
             events.push(event);
-        } else if let Some((service, id)) = instances::parse_key(key)
-            && selection.selects(&service)
+        } else if let Some((subject, id)) = instances::parse_key(key)
+            && selection.selects(&subject)
         {
-            events.extend(instances::event(&service, id, change));
+            events.extend(match subject.kind {
+                SubjectKind::Host => hosts::event(&subject, change),
+                _ => instances::event(&subject, id, change),
+            });
         } else if let Some((subject, text)) = notes::describe(change) {
             events.push(Event::of(change, EventKind::NoteChanged, &subject, &text));
         }

@@ -69,6 +69,10 @@ pub(super) struct Departure {
     pub at: Moment,
     pub id: String,
     pub ending: Ending,
+    /// Revision that had created the record.
+    pub create_revision: i64,
+    /// The name of the host, if the record has expired with the lease of its agent.
+    pub agent: Option<String>,
 }
 
 /// A change of the state of one instance.
@@ -194,10 +198,18 @@ impl Service {
     /// Keeps a deletion if it is the newest one of an instance.
     pub fn add_departure(&mut self, id: &str, deletion: &KeyChange) {
         let is_newest = self.departure.as_ref().is_none_or(|known| known.at.revision <= deletion.revision);
-        let was_damaged = deletion.previous.is_some() && ending::instance_before(deletion).is_none();
+        let last = ending::instance_before(deletion);
+        let was_damaged = deletion.previous.is_some() && last.is_none();
         if is_newest && !was_damaged {
             let ending = ending::of_instance(deletion);
-            self.departure = Some(Departure { at: Moment::of(deletion), id: id.to_owned(), ending });
+            let has_expired = matches!(ending, Ending::AgentLost(_) | Ending::LockedOut(_));
+            self.departure = Some(Departure {
+                at: Moment::of(deletion),
+                id: id.to_owned(),
+                ending,
+                create_revision: deletion.create_revision,
+                agent: last.as_ref().filter(|_| has_expired).and_then(ending::agent_of),
+            });
         }
     }
 
@@ -256,7 +268,9 @@ impl Service {
         let damaged = self.damaged.keys().map(String::len);
         let steps =
             self.steps.iter().map(|step| step.host.len() + step.failure.as_ref().map_or(0, String::len));
-        let departure = self.departure.iter().map(|departure| departure.id.len());
+        // The ending repeats the name of the agent's host.
+        let departure =
+            self.departure.iter().map(|last| last.id.len() + 2 * last.agent.as_ref().map_or(0, String::len));
 
         let texts = instances.chain(damaged).chain(steps).chain(departure);
         SERVICE_BYTES + texts.map(|bytes| ENTRY_BYTES + bytes).sum::<usize>()
@@ -272,6 +286,7 @@ pub(super) fn describe(id: &str, ending: &Ending) -> Option<String> {
     match ending {
         Ending::Orderly => None,
         Ending::Expired => Some(ending::describe_expiry(id, None)),
+        Ending::AgentLost(host) => Some(ending::describe_lost_agent(id, host)),
         Ending::LockedOut(token) => Some(ending::describe_expiry(id, Some(token))),
         Ending::Failed(reason) => Some(with_reason(format!("{id} failed"), reason)),
     }

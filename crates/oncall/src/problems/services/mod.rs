@@ -1,4 +1,4 @@
-//! Services that are lost, down, flapping or below their minimum.
+//! Services that are lost, down, flapping or below their minimum, and hosts that are down.
 //!
 //! The first round reads all instances, the last deletion of each service, and the history of a few minutes. Later
 //! rounds read only the changes since. On etcd, which has no history, they read all again if a key has changed.
@@ -13,21 +13,22 @@ use tokio::time::Instant;
 
 use super::tracked::time_of;
 use super::{Problem, ProblemKind, Round, millis};
-use crate::notes::FLAPPING_THRESHOLD_MAX;
-use crate::subject::Subject;
+use crate::notes::{FLAPPING_THRESHOLD_MAX, Notes};
+use crate::subject::{Subject, SubjectKind};
 
 mod facts;
+mod hosts;
 mod judge;
 mod registry;
 #[cfg(test)]
 mod tests;
 
+use facts::Service;
+pub(super) use hosts::fold_effects;
 use judge::Case;
 use registry::Registry;
 
 const ROOT: &str = "services/";
-/// The end of a namespace in which each service stands for the node of an agent (decision 72).
-const NODES_SUFFIX: &str = ".nodes";
 /// The longest key that the registry reads.
 const KEY_BYTES_MAX: usize = 1 << 10;
 /// A slower read of all instances is repeated only after [`REST_FACTOR`] times its duration.
@@ -74,6 +75,7 @@ impl Services {
     /// Returns the services in order, each with the numbers of its instances and of its damaged records.
     pub fn counts(&self) -> impl Iterator<Item = (&Subject, HealthCounts, usize)> {
         let services = self.registry.iter().flat_map(|registry| &registry.services);
+        let services = services.filter(|(subject, _)| subject.kind == SubjectKind::Service);
         services.map(|(subject, service)| (subject, service.health(), service.damaged.len()))
     }
 
@@ -116,15 +118,7 @@ impl Services {
             registry.services.entry(subject.clone()).or_default();
         }
 
-        for (subject, service) in &registry.services {
-            let minimum = expected.get(subject).copied().unwrap_or(0);
-            // The record of a retired host expires like that of a crashed one. Its services report any real loss.
-            if minimum == 0 && subject.namespace.ends_with(NODES_SUFFIX) {
-                continue;
-            }
-            let case = Case { subject, service, minimum, notes: round.notes, now_ms: round.now_ms };
-            found.extend(case.judge());
-        }
+        found.extend(judge_all(&registry.services, round.notes, round.now_ms));
 
         for problem in &mut *found {
             // The record of an unhealthy instance does not show for how long the healthy ones have been gone.
@@ -171,16 +165,28 @@ impl Services {
     }
 }
 
+/// Returns the problems of all services and hosts.
+fn judge_all(registry: &BTreeMap<Subject, Service>, notes: &Notes, now_ms: i64) -> Vec<Problem> {
+    let expected = notes.expected();
+    let mut found = Vec::new();
+    for (subject, service) in registry.iter().filter(|(subject, _)| subject.kind == SubjectKind::Service) {
+        let minimum = expected.get(subject).copied().unwrap_or(0);
+        found.extend(Case { subject, service, minimum, notes, now_ms }.judge());
+    }
+    hosts::judge(registry, notes, now_ms, &mut found);
+    found
+}
+
 /// Returns whether the caller may read all instances of a service. A part of them would give a wrong verdict.
 fn is_readable(subject: &Subject, round: &Round<'_>) -> bool {
     subject.prefix().is_some_and(|prefix| round.scope.covers(&prefix))
 }
 
-/// Returns the service and the id of an instance's key. Other programs keep other keys below [`ROOT`], too.
+/// Returns the service or host and the id of an instance's key. Other programs keep other keys below [`ROOT`], too.
 fn parse_key(key: &[u8]) -> Option<(Subject, &str)> {
     let path = std::str::from_utf8(key).ok()?.strip_prefix(ROOT)?;
     let (namespace, rest) = path.split_once('/')?;
     let (service, id) = rest.split_once('/')?;
     let is_valid = key.len() <= KEY_BYTES_MAX && !namespace.is_empty() && !service.is_empty();
-    is_valid.then(|| (Subject::service(namespace, service), id))
+    is_valid.then(|| (Subject::in_registry(namespace, service), id))
 }
