@@ -2,6 +2,7 @@
 
 import json
 import random
+import subprocess
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -39,6 +40,17 @@ def checks(stage, node):
     return {check["CheckID"]: check["Status"] for check in stage.api(f"/v1/health/node/{node}").body}
 
 
+def problems(stage, *words):
+    """Returns the problems of hosts and services."""
+    listed = subprocess.run([*stage.client, "problems", *words, "-w", "json"], stdout=subprocess.PIPE, check=False)
+    return [problem for problem in json.loads(listed.stdout) if problem["subject"]["kind"] in ("host", "service")]
+
+
+def console_rows(stage, call):
+    headers = {"Origin": stage.store.url, "Content-Type": "application/json"}
+    return request(stage.client_port, f"/console/api/{call}", {}, "POST", headers).body["rows"]
+
+
 def stored(stage, key):
     return json.loads(stage.cli("get", key, "-w", "json"))["kvs"][0]
 
@@ -71,7 +83,45 @@ def test_an_agent_without_services_is_a_node_until_it_stops(stage):
     until(lambda: names(stage) == ["n1"])
     assert "NXDOMAIN" in stage.dig("n2.node.folkmoot")
     stage.cli("problems", "threshold", "service-lost", "0s")
-    assert "n2" not in stage.cli("problems")
+    assert problems(stage, "service:") == []
+
+
+def test_a_dead_agent_is_reported_once_with_its_services(stage):
+    second, port = start_second_agent(stage, "--ttl=5")
+    for name in ["api", "web"]:
+        assert request(port, "/v1/agent/service/register", {"Name": name, "Port": 80}).status == 200
+    [row] = console_rows(stage, "services/hosts")
+    assert (row["namespace"], row["name"], row["address"], row["has_agent"]) == ("default", "n2", "127.0.0.2", True)
+    assert [row["name"] for row in console_rows(stage, "services/list")] == ["api", "web"]
+    stage.cli("problems", "threshold", "service-lost", "0s")
+
+    kill(second)
+
+    until(lambda: [len(problem.get("effects", [])) for problem in problems(stage)] == [2])
+    [host] = problems(stage, "host:default/n2")
+    assert host["kind"] == "host-down" and "instances of api, web" in host["cause"]
+    assert "crashed or was cut off" in stage.cli(*host["command"].split()[1:])
+    for selector in ["web", "default/web"]:
+        [outage] = problems(stage, selector)
+        assert "its agent on host n2" in outage["cause"] and "start its agent" in outage["next_step"]
+
+    stage.cli("problems", "dismiss", "host:n2")
+    assert [problem["subject"]["name"] for problem in problems(stage)] == ["api", "web"]
+    start_second_agent(stage)
+    until(lambda: problems(stage, "--all") == [])
+
+
+def test_a_stopped_agent_stays_a_healthy_node_for_its_ttl_and_is_no_problem(stage):
+    stage.start_agent()
+    stage.cli("problems", "threshold", "host-down", "0s")
+    second, _ = start_second_agent(stage, "--ttl=10")
+
+    second.terminate()
+
+    until(lambda: "The agent of host n2 stopped" in stage.cli("events", "host:"))
+    assert checks(stage, "n2?consistent") == {"serfHealth": "passing"}
+    until(lambda: names(stage) == ["n1"])
+    assert problems(stage, "host:") == []
 
 
 def test_a_failed_node_takes_its_instances_out_also_across_a_restart(stage):

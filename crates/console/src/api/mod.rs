@@ -108,6 +108,7 @@ calls! {
     Change Data queues::change;
     Read Data services::list;
     Read Data services::instances;
+    Read Data services::hosts;
     Change Worker services::drain;
 }
 

@@ -1,11 +1,11 @@
-//! Services and their instances.
+//! Services, their instances, and hosts.
 
 use std::collections::BTreeSet;
 
 use folkmoot_client::CATALOG_PREFIX;
 use folkmoot_client::recipes::registry::{self, Health, HealthCounts, Instance};
-use folkmoot_oncall::Scope;
 use folkmoot_oncall::problems::Services;
+use folkmoot_oncall::{Scope, Subject};
 use serde::{Deserialize, Serialize};
 
 use super::short;
@@ -29,6 +29,8 @@ const NAMES_BYTES_MAX: usize = 1 << 20;
 const COUNTED_NAMES_BYTES_MAX: usize = 4 << 20;
 /// Most versions and zones in the summary of a service.
 const LABELS_MAX: usize = 4;
+/// The id of the record that an agent writes for its own host.
+const AGENT_RECORD: &str = "agent";
 
 #[derive(Serialize)]
 pub struct Rows<T> {
@@ -170,6 +172,9 @@ pub async fn list(caller: &Caller, List { readable }: List) -> Result<Rows<Servi
     let mut bytes = 0;
     let add = |services: &mut Vec<Service>, instance: Instance| {
         let Instance { namespace, service: name, health, version, zone, .. } = instance;
+        if Subject::namespace_of_hosts(&namespace).is_some() {
+            return true;
+        }
         // The keys of a service are adjacent.
         if services.last().is_none_or(|last| (&last.namespace, &last.name) != (&namespace, &name)) {
             bytes += namespace.len() + name.len();
@@ -185,6 +190,63 @@ pub async fn list(caller: &Caller, List { readable }: List) -> Result<Rows<Servi
 
     let scan = Scan::new(&store, readable.within(ROOT.as_bytes()), Content::KeysAndValues);
     collect(scan, SERVICES_BYTES_MAX, add).await
+}
+
+#[derive(Serialize)]
+pub struct Host {
+    namespace: String,
+    name: String,
+    address: String,
+    /// False for a host from `catalog/register`.
+    has_agent: bool,
+    health: Health,
+    reason: String,
+    since_ms: i64,
+}
+
+/// Returns the readable hosts. One whose agent is lost has no record, and appears among the problems instead.
+pub async fn hosts(caller: &Caller, List { readable }: List) -> Result<Rows<Host>> {
+    let store = caller.store()?;
+    let ranges = readable.within(ROOT.as_bytes());
+    let keys = Scan::new(&store, ranges.clone(), Content::Keys);
+    let (folders, unread) = keys.children(ROOT.len(), ROWS_MAX).await?;
+
+    let mut host_ranges = Vec::new();
+    for folder in folders {
+        let name = String::from_utf8_lossy(&folder.0[ROOT.len()..]);
+        if name.strip_suffix('/').and_then(Subject::namespace_of_hosts).is_some() {
+            let all = Range::prefix(&folder.0);
+            let first =
+                ranges.partition_point(|range| range.end.as_ref().is_some_and(|end| *end <= all.start));
+            host_ranges.extend(ranges[first..].iter().map_while(|range| range.intersection(&all)));
+        }
+    }
+
+    let mut bytes = 0;
+    let add = |hosts: &mut Vec<Host>, record: Instance| {
+        let Subject { namespace, name, .. } = Subject::in_registry(&record.namespace, &record.service);
+        // If a host has two records, the agent's comes first.
+        if hosts.last().is_some_and(|last| last.namespace == namespace && last.name == name) {
+            return true;
+        }
+
+        let Instance { id, host: address, health, reason, since_ms, .. } = record;
+        bytes += namespace.len() + name.len() + address.len() + reason.len();
+        hosts.push(Host {
+            namespace,
+            name,
+            address,
+            has_agent: id == AGENT_RECORD,
+            health,
+            reason,
+            since_ms,
+        });
+        bytes < NAMES_BYTES_MAX
+    };
+
+    let scan = Scan::new(&store, host_ranges, Content::KeysAndValues);
+    let list = collect(scan, SERVICES_BYTES_MAX, add).await?;
+    Ok(Rows { is_partial: list.is_partial || unread.is_some(), ..list })
 }
 
 #[derive(Deserialize)]
