@@ -36,7 +36,7 @@ JAVA_FLAGS='-XX:TieredStopAtLevel=1 -XX:+UseSerialGC'
 SLOW_UNIT_TESTS='(package(/^folkmoot-(bench|chaos|checkers|sim)$/) | binary(server) & test(/^space::/)
   | test(/token_that_has_ended_never_works_again|every_prefix_selects_the_command|the_page_of_a_command_only_refers/)
   | test(a_tenant_within_an_equal_share_loses_nothing))'
-SLOW_DEADLINE_TESTS='test(/sequences_of_recoveries|a_tenth_of_many_readers|full_disk::the_documented_steps/)'
+SLOW_DEADLINE_TESTS='test(/sequences_of_recoveries|a_tenth_of_many_readers|full_disk::the_documented_steps|a_blocked_runtime_is/)'
 
 # Filters for the Rust tests that only run nightly.
 DIFFERENTIAL_CONTROLS='binary_id(folkmoot-differential::against_etcd)'

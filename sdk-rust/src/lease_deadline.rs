@@ -4,6 +4,7 @@
 //! because it is measured from when the last acknowledged keepalive was *sent*. Lock guards are notified of a loss
 //! before watchers of the session state are.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -99,7 +100,7 @@ pub(crate) struct LeaseDeadline {
     pub lease: i64,
     pub ttl: Duration,
     /// Whether the client revokes the lease when the session is lost.
-    pub revoke_on_loss: bool,
+    pub revoke_on_loss: AtomicBool,
     /// Whether the keepalives bind the lease to their connection (S-13).
     pub is_bound: bool,
     /// Whether a recipe has opened the session, and replaces it after a loss.
@@ -122,7 +123,7 @@ impl LeaseDeadline {
             pid: runtime::pid(),
             lease,
             ttl,
-            revoke_on_loss: true,
+            revoke_on_loss: AtomicBool::new(true),
             is_bound: false,
             is_internal: false,
             holdings: Holdings::default(),
@@ -260,6 +261,13 @@ impl LeaseDeadline {
     /// Marks the session as closed by this process.
     pub fn close(&self) {
         self.end_with(Error::new(ErrorKind::Closed, "the session is closed"));
+        self.set_unless_final(SessionState::Closed);
+    }
+
+    /// Closes the session with `error` as the reason that its guards report. The caller revokes the lease.
+    pub fn give_up(&self, error: Error) {
+        self.revoke_on_loss.store(false, Ordering::Relaxed);
+        self.end_with(error);
         self.set_unless_final(SessionState::Closed);
     }
 

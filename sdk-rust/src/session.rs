@@ -186,7 +186,7 @@ impl SessionBuilder {
         }
 
         let mut deadline = LeaseDeadline::new(lease.id, lease.ttl, sent);
-        deadline.revoke_on_loss = revoke_on_loss;
+        deadline.revoke_on_loss = AtomicBool::new(revoke_on_loss);
         deadline.is_internal = is_internal;
         let wants_binding = bind.unwrap_or(connections.options.bind_leases == Some(BindLeases::All));
         deadline.is_bound = wants_binding && connections.uses_tcp();
@@ -394,6 +394,13 @@ impl Session {
         // Dropping the guard stops the keepalives.
         drop(kept);
         self.inner.revoke().await
+    }
+
+    /// Ends the session in this process, with `error` as the reason. Its lease stays until it is abandoned or expires.
+    pub(crate) fn give_up(&self, error: Error) {
+        self.inner.deadline.give_up(error);
+        // Dropping the guard stops the keepalives.
+        drop(self.inner.kept.lock().take());
     }
 
     /// Revokes the lease of a session that is over, in the background.

@@ -95,7 +95,7 @@ impl Keeper {
 
     /// Revokes the lease of a lost session, so that nobody has to wait for it to expire.
     fn abandon_if_lost(&self, deadline: &LeaseDeadline) {
-        if deadline.revoke_on_loss && deadline.is_lost() {
+        if deadline.is_lost() && deadline.revoke_on_loss.load(Ordering::Relaxed) {
             self.abandoned.add(deadline);
         }
     }

@@ -1,7 +1,8 @@
 //! The names and kinds of jobs, queues, groups, elections and contended locks, below one reserved prefix (M-15).
 //!
 //! A record is the empty key `.folkmoot/recipes/<name>/<kind>`. No recipe depends on its record, so a client without
-//! the right to write it still works. Only a leader whose work has failed gives its record a value: the reason.
+//! the right to write it still works. Only a leader gives its record a value: the reason for which its work has failed,
+//! or `stalled <milliseconds since 1970>` while its event loop is blocked.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -23,6 +24,8 @@ use crate::session::Session;
 /// The reserved prefix, within the namespace of a client.
 #[doc(hidden)]
 pub const CATALOG_PREFIX: &str = ".folkmoot/recipes/";
+/// Begins the record of a leader whose event loop is blocked.
+const STALL_PREFIX: &str = "stalled ";
 /// Most records that a client remembers. If there are more, it forgets all.
 const REMEMBERED_MAX: usize = 1024;
 /// A record is empty or has a short reason, but a later version may give it more.
@@ -183,6 +186,25 @@ pub(super) async fn record_failure(leader: &Waiter, reason: &str) {
     if let Err(error) = Box::pin(put_election(leader, reason)).await {
         tracing::debug!(%error, name = %leader.name, "failure of the leader was not recorded");
     }
+}
+
+/// Changes the start of the stall in a leader's record. Leaves a failure or the record of a successor alone.
+pub(super) async fn record_stall(leader: &Waiter, old_ms: Option<i64>, new_ms: Option<i64>) -> Result<()> {
+    let encode = |since_ms: Option<i64>| since_ms.map(|ms| format!("{STALL_PREFIX}{ms}")).unwrap_or_default();
+    let key = RecipeKind::Election.key(&leader.name);
+    let lease = leader.session.lease();
+
+    // Not fenced, because the record outlasts a leader that resigns and keeps its session.
+    let txn = Txn::new()
+        .when(Compare::lease(&*key, Is::Equal, lease))
+        .when(Compare::value(&*key, Is::Equal, encode(old_ms)))
+        .and_then(Put::new(&key, encode(new_ms)).lease(lease));
+    commit_with_retry(&leader.session, &txn).await.map(drop)
+}
+
+/// Returns the start of the stall that the record of an election reports, in milliseconds since 1970.
+pub fn stalled_since_ms(record: &[u8]) -> Option<i64> {
+    std::str::from_utf8(record).ok()?.strip_prefix(STALL_PREFIX)?.parse().ok()
 }
 
 /// Keeps a lock recorded from [`LONG_WAIT`] after the first poll until the future is dropped. `queue_keys` is the

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+pub use super::catalog::stalled_since_ms;
 use super::catalog::{self, CATALOG_PREFIX, RecipeKind};
 #[cfg(feature = "config")]
 pub use super::config::releases::decode::{ConfigKey, ReportedRejection};

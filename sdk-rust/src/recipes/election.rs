@@ -24,6 +24,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::Stream;
+use tokio::sync::watch;
 
 use super::fence::{FencedTxn, FencingToken};
 use super::mutex::owner_or_default;
@@ -250,6 +251,8 @@ pub struct Leadership {
     /// Revision of the last `proclaim` write known to have been applied.
     proclaimed: tokio::sync::Mutex<i64>,
     meter: LeadershipMeter,
+    /// See [`Leadership::dropped`].
+    alive: watch::Sender<()>,
 }
 
 impl Leadership {
@@ -263,7 +266,24 @@ impl Leadership {
         let created = lock.waiter().created;
         let deadline = lock.waiter().session.deadline().clone();
         let meter = LeadershipMeter::won(&lock.waiter().name, move || !deadline.is_over());
-        Self { lock: lock.logged_as("leadership"), proclaimed: tokio::sync::Mutex::new(created), meter }
+        Self {
+            lock: lock.logged_as("leadership"),
+            proclaimed: tokio::sync::Mutex::new(created),
+            meter,
+            alive: watch::Sender::new(()),
+        }
+    }
+
+    pub(super) fn waiter(&self) -> &Waiter {
+        self.lock.waiter()
+    }
+
+    /// Waits until this value is dropped or has resigned, which shows that its work has ended.
+    pub(super) fn dropped(&self) -> impl Future<Output = ()> + Send + use<> {
+        let mut alive = self.alive.subscribe();
+        async move {
+            let _ = alive.changed().await;
+        }
     }
 
     /// Returns the fencing token, which is greater than those of all earlier leaders.

@@ -6,11 +6,16 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::FutureExt as _;
+use tokio::runtime::Handle;
+use tokio::task::JoinSet;
 
 use super::acquire::{AcquireOptions, in_private_session, in_time, log_end};
 use super::catalog;
 use super::election::{Leadership, Tenure};
+use super::leader_health::LeaderCheck;
 use super::mutex::owner_or_default;
+use super::registry::HealthReport;
 use super::wait_queue::{self, WaiterOptions};
 use crate::backoff::Backoff;
 use crate::client::Client;
@@ -19,6 +24,7 @@ use crate::error::{Error, Result};
 use crate::lease_deadline::LeaseDeadline;
 use crate::metrics::meters;
 use crate::outage::{self, Acceptance, is_loss};
+use crate::runtime;
 use crate::session::{Session, SessionBuilder};
 use crate::trace;
 
@@ -59,21 +65,40 @@ impl Client {
         let mut candidate = self.candidate(name, options);
         loop {
             let leadership = candidate.campaign().await?;
-            let run = LeaderRun::of(&leadership);
-            let mut was_lost = false;
-            let recorded = |tenure: Tenure| record_if_failed(work(tenure.clone()), tenure);
-            let error = match leadership.run(recorded).await {
-                // The outer result is that of the leadership, and the inner one that of the work.
-                Ok(Ok(done)) => return Ok(done),
-                Ok(Err(error)) => error,
-                Err(error) => {
-                    was_lost = is_loss(&error);
-                    error.into()
-                }
-            };
+            if let Ok(caller) = Handle::try_current() {
+                leadership.report_stalls(move || caller.spawn(async {}).map(drop));
+            }
+            if let Some(outcome) = run_once(leadership, &mut work).await {
+                return outcome;
+            }
+        }
+    }
 
-            if !run.should_retry(was_lost, &format!("{error:?}")) {
-                return Err(error);
+    /// As [`Client::lead_with`], but resigns when the health check `check` fails three times in a row.
+    ///
+    /// The check runs every 5 s while this process leads, on the caller's tokio runtime. `Up`, `Degraded` and
+    /// `Starting` pass. Any other [`Health`](crate::recipes::registry::Health) fails, and so does a check that panics or
+    /// takes over 3 s. `work` is then dropped. If it blocks its thread, a successor starts within 10 s all the same.
+    ///
+    /// The next campaign waits until the check has passed twice, so it must be able to pass while `work` isn't running.
+    pub async fn lead_with_health<T, E, F, H>(
+        &self,
+        name: &str,
+        options: AcquireOptions,
+        check: impl Fn() -> H + Send + 'static,
+        mut work: impl FnMut(Tenure) -> F,
+    ) -> Result<T, E>
+    where
+        E: From<Error> + Debug,
+        F: Future<Output = Result<T, E>>,
+        H: Future<Output: Into<HealthReport>> + Send + 'static,
+    {
+        let mut candidate = self.candidate(name, options).health(check);
+        loop {
+            let leadership;
+            (candidate, leadership) = candidate.campaign_in_background().await?;
+            if let Some(outcome) = run_once(leadership, &mut work).await {
+                return outcome;
             }
         }
     }
@@ -83,6 +108,28 @@ impl Client {
     pub fn candidate(&self, name: &str, options: AcquireOptions) -> Candidate {
         Candidate::new(self.session_with_ttl(options.ttl), name, options.value, options.timeout)
     }
+}
+
+/// Runs `work` under one leadership. Returns its result, or `None` if it must run again.
+async fn run_once<T, E, F>(leadership: Leadership, work: impl FnOnce(Tenure) -> F) -> Option<Result<T, E>>
+where
+    E: From<Error> + Debug,
+    F: Future<Output = Result<T, E>>,
+{
+    let run = LeaderRun::of(&leadership);
+    let mut was_lost = false;
+    let recorded = |tenure: Tenure| record_if_failed(work(tenure.clone()), tenure);
+    let error = match leadership.run(recorded).await {
+        // The outer result is that of the leadership, and the inner one that of the work.
+        Ok(Ok(done)) => return Some(Ok(done)),
+        Ok(Err(error)) => error,
+        Err(error) => {
+            was_lost = is_loss(&error);
+            error.into()
+        }
+    };
+
+    if run.should_retry(was_lost, &format!("{error:?}")) { None } else { Some(Err(error)) }
 }
 
 /// Awaits the work of a leader, and records its failure while the leadership still lasts.
@@ -108,6 +155,7 @@ pub struct Candidate {
     last_won: Option<BootInstant>,
     backoff: Backoff,
     acceptance: Acceptance,
+    check: Option<Arc<LeaderCheck>>,
 }
 
 #[doc(hidden)]
@@ -124,6 +172,7 @@ impl Candidate {
             last_won: None,
             backoff: Backoff::default(),
             acceptance: Acceptance::default(),
+            check: None,
         }
     }
 
@@ -132,9 +181,39 @@ impl Candidate {
         Self { is_etcdctl: true, ..self }
     }
 
+    /// Adds the health check of [`Client::lead_with_health`].
+    pub fn health<F, H>(self, check: F) -> Self
+    where
+        F: Fn() -> H + Send + 'static,
+        H: Future<Output: Into<HealthReport>> + Send + 'static,
+    {
+        Self { check: Some(Arc::new(LeaderCheck::new(check))), ..self }
+    }
+
+    /// Campaigns on a task, so that the checks also begin if the caller's thread is blocked when it wins.
+    async fn campaign_in_background(mut self) -> Result<(Self, Leadership)> {
+        let handle = self.open.client().connections()?.handle.clone();
+        let campaign = async move {
+            let won = self.campaign().await;
+            won.map(|leadership| (self, leadership))
+        };
+
+        // Dropping the set cancels the campaign.
+        let mut task = JoinSet::new();
+        task.spawn_on(campaign, &handle);
+        let ended = task.join_next().await.expect("the set has a task");
+        ended.map_err(|error| Error::internal(format!("campaign task failed: {error}")))?
+    }
+
     /// Waits for the leadership, also through outages. Backs off after a short leadership.
     pub async fn campaign(&mut self) -> Result<Leadership> {
         meters::announce_election(&self.name);
+        if let Some(check) = &self.check {
+            let handle = self.open.client().connections()?.handle.clone();
+            let recovered = check.until_recovered(self.open.client(), &self.name);
+            let recovered = in_time(self.timeout, "health check not passed", recovered);
+            runtime::within(&handle, recovered).await.inspect_err(|error| log_end(&self.name, error))?;
+        }
         match self.last_won {
             Some(won) if BootInstant::now().since(won) < STABLE_AFTER => self.backoff.wait().await,
             _ => self.backoff.reset(),
@@ -162,7 +241,12 @@ impl Candidate {
             in_private_session(self.open.clone(), name, &self.acceptance, self.timeout, NOT_WON, attempt);
         let won = trace::detach(Box::pin(winning)).await;
         self.last_won = Some(BootInstant::now());
-        won.inspect_err(|error| log_end(&self.name, error))
+        let leadership = won.inspect_err(|error| log_end(&self.name, error))?;
+
+        if let Some(check) = self.check.clone() {
+            check.guard(&leadership);
+        }
+        Ok(leadership)
     }
 
     /// Ends a cancelled campaign now, for a process that would exit before the cleanup in the background.
@@ -210,7 +294,7 @@ impl LeaderRun {
             // The program has closed its client.
             false
         } else if was_lost && self.deadline.is_lost() {
-            // The session has logged the loss.
+            // The session or the health check has logged the loss.
             true
         } else if was_lost {
             tracing::warn!(name, "leadership lost, campaigning again");

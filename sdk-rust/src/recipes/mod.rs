@@ -20,6 +20,7 @@ pub(crate) mod holders;
 pub(crate) mod job;
 pub(crate) mod keys;
 pub(crate) mod lead;
+pub(crate) mod leader_health;
 pub(crate) mod membership;
 pub(crate) mod message_queue;
 pub mod mutex;

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use crate::support::{self, eventually, soon};
+use folkmoot_client::recipes::registry::Health;
 use folkmoot_client::{Client, Compare, ErrorKind, Get, Is, LeaderEvent, Put, Session, SessionState};
 use folkmoot_harness::Faults;
 use futures_util::StreamExt as _;
@@ -24,6 +25,45 @@ async fn waiters(client: &Client, prefix: &str, expected: i64) {
 }
 
 on_each! {
+    async fn e_9_e_10_a_blocked_runtime_is_reported_without_a_check_and_deposed_with_one(server) {
+        let client = server.client().await;
+        let first = session(&client).await.election("checked").campaign("first").await.unwrap();
+        let frozen = server.client().await;
+        let (blocked, is_blocked) = tokio::sync::oneshot::channel();
+        let (_thaw, thawed) = std::sync::mpsc::channel::<()>();
+        let application = move || async move {
+            let started = tokio::sync::Notify::new();
+            let work = |_| {
+                started.notify_one();
+                std::future::pending::<folkmoot_client::Result<()>>()
+            };
+            let block = async {
+                started.notified().await;
+                waiters(&frozen, "checked/", 2).await;
+                blocked.send(()).unwrap();
+            };
+            let unchecked = std::pin::pin!(frozen.lead("unchecked", work));
+            let check = || async { Health::Up };
+            let checked = std::pin::pin!(frozen.lead_with_health("checked", Default::default(), check, work));
+            tokio::select! {
+                _ = unchecked => {}
+                _ = checked => {}
+                () = block => assert!(thawed.recv().is_err()),
+            }
+        };
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        std::thread::spawn(move || runtime.block_on(application()));
+
+        // The candidate with the check wins while its thread is blocked already.
+        soon("the freeze", is_blocked).await.unwrap();
+        first.resign().await.unwrap();
+        waiters(&client, "checked/", 0).await;
+
+        let record = client.get(".folkmoot/recipes/unchecked/election").await.unwrap();
+        assert!(record.kvs[0].value.starts_with(b"stalled "), "{record:?}");
+        assert_eq!(count(&client, "unchecked/").await, 1);
+    }
+
     async fn m_7_try_lock_fails_and_deletes_its_delayed_key_behind_the_holder(server) {
         let client = server.client().await;
         let one = session(&client).await;

@@ -7,17 +7,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
+use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use super::instance::Health;
 use super::reason::{HealthReport, HealthSetter};
 use crate::clock::now_ms;
+use crate::error::Result;
+use crate::runtime;
 
-const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+pub(crate) const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
 /// Consecutive results of a kind that change the health.
-const FAILURES_MIN: u32 = 3;
-const SUCCESSES_MIN: u32 = 2;
+pub(crate) const FAILURES_MIN: u32 = 3;
+pub(crate) const SUCCESSES_MIN: u32 = 2;
 
 /// The health status to write to the instance's registry record.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -81,13 +84,28 @@ impl Hysteresis {
 }
 
 /// Waits for the result of one check. A timeout or a panic counts as `Down`.
-pub(super) async fn result_of(check: impl Future<Output: Into<HealthReport>>) -> HealthReport {
+pub(crate) async fn result_of(check: impl Future<Output: Into<HealthReport>>) -> HealthReport {
     let report = match tokio::time::timeout(CHECK_TIMEOUT, AssertUnwindSafe(check).catch_unwind()).await {
         Ok(Ok(result)) => result.into(),
         Ok(Err(_)) => Health::Down.because("check panicked"),
         Err(_) => Health::Down.because(format!("timed out after {CHECK_TIMEOUT:?}")),
     };
     report.set_by(HealthSetter::Check)
+}
+
+/// Runs `check` on the caller's runtime, or else on a thread of its own. It must not delay the renewal of leases.
+pub(crate) fn spawn_check(
+    caller: Option<Handle>,
+    check: impl Future<Output = ()> + Send + 'static,
+) -> Result<()> {
+    match caller {
+        Some(handle) => drop(handle.spawn(check)),
+        None => {
+            let handle = runtime::private()?;
+            handle.clone().spawn_blocking(move || handle.block_on(check));
+        }
+    }
+    Ok(())
 }
 
 /// Applies the verdict of a health check. Draining and maintenance were set on purpose, so they stay.

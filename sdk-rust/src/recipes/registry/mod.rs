@@ -24,7 +24,7 @@ mod endings;
 mod expiry;
 mod filter;
 mod group;
-mod health;
+pub(super) mod health;
 mod instance;
 mod layout;
 mod limits;

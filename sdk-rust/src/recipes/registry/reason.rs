@@ -5,6 +5,7 @@ use std::time::Duration;
 use super::instance::Health;
 
 const REASON_BYTES_MAX: usize = 120;
+const CHECK_FAILED: &str = "health check failed";
 /// Shortest time between two writes that change only the reason.
 #[doc(hidden)]
 pub const REASON_INTERVAL: Duration = Duration::from_secs(60);
@@ -65,6 +66,15 @@ impl HealthReport {
         Health::Draining.because("shutting down")
     }
 
+    /// Returns the reason to record if this result of a leader's check is a failure (E-9).
+    pub(crate) fn failure_of_leader(self) -> Option<String> {
+        match self.health {
+            Health::Up | Health::Degraded | Health::Starting => None,
+            _ if self.reason == CHECK_FAILED => Some(self.reason),
+            _ => Some(format!("{CHECK_FAILED}: {}", self.reason)),
+        }
+    }
+
     /// Fills in a missing reason, which then names the party that set the health.
     pub(super) fn set_by(self, setter: HealthSetter) -> Self {
         if !self.reason.is_empty() {
@@ -74,7 +84,7 @@ impl HealthReport {
             (HealthSetter::Operator, Health::Draining) => "drained by an operator",
             (HealthSetter::Operator, _) => "set by an operator",
             (_, Health::Starting) => "not ready yet",
-            (HealthSetter::Check, _) => "health check failed",
+            (HealthSetter::Check, _) => CHECK_FAILED,
             (HealthSetter::Process, _) => "set by the application",
             (HealthSetter::Unknown, _) => "no reason given",
         })

@@ -9,7 +9,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use super::Registry;
 use super::earlier_leases::EarlierLeases;
-use super::health::{DesiredHealth, report, result_of, run_checks};
+use super::health::{DesiredHealth, report, result_of, run_checks, spawn_check};
 use super::instance::{Health, Instance, unique};
 use super::reason::{HealthReport, HealthSetter};
 use super::registration_task::{RegistrationTask, Stop};
@@ -124,14 +124,7 @@ impl RegisterBuilder {
 
         let registration = self.open().await?;
         let checks = run_checks(check, registration.health.clone());
-        // The check must not delay the threads that renew leases.
-        match tokio::runtime::Handle::try_current() {
-            Ok(handle) => drop(handle.spawn(checks)),
-            Err(_) => {
-                let handle = runtime::private()?;
-                handle.clone().spawn_blocking(move || handle.block_on(checks));
-            }
-        }
+        spawn_check(tokio::runtime::Handle::try_current().ok(), checks)?;
         Ok(registration)
     }
 
