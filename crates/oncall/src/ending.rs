@@ -1,6 +1,7 @@
 //! Tells a crash from an orderly end. Problems and the timeline share this rule.
 
 use bytes::Bytes;
+use folkmoot_client::recipes::decode::stalled_since_ms;
 use folkmoot_client::recipes::registry::{self, Health, Instance};
 use folkmoot_client::{KeyChange, KeyValue};
 
@@ -82,7 +83,7 @@ pub(crate) fn describe_expiry(holder: &str, expired_token: Option<&str>) -> Stri
 
 /// Returns the reason that a leader whose work has failed has left in the record of its election.
 pub(crate) fn failure_of_leader(record: Option<&[u8]>) -> Option<String> {
-    let record = record.filter(|record| !record.is_empty())?;
+    let record = record.filter(|record| !record.is_empty() && stalled_since_ms(record).is_none())?;
     let shown = record.get(..LEADER_REASON_BYTES_MAX as usize).unwrap_or(record);
     Some(String::from_utf8_lossy(shown).into_owned())
 }

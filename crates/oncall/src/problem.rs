@@ -24,6 +24,8 @@ pub enum ProblemKind {
     ServiceDown,
     /// An election has no candidate since its leader has crashed.
     ElectionWithoutCandidate,
+    /// The event loop of an election's leader is blocked.
+    LeaderStalled,
     /// Partitions of a group have no owner.
     PartitionsUnowned,
     /// A service has fewer healthy instances than declared.
@@ -62,11 +64,12 @@ pub enum ProblemKind {
 
 impl ProblemKind {
     /// All kinds, in their order.
-    pub const ALL: [Self; 21] = [
+    pub const ALL: [Self; 22] = [
         Self::HostDown,
         Self::ServiceLost,
         Self::ServiceDown,
         Self::ElectionWithoutCandidate,
+        Self::LeaderStalled,
         Self::PartitionsUnowned,
         Self::ServiceBelowMinimum,
         Self::ServiceFlapping,
@@ -93,6 +96,7 @@ impl ProblemKind {
             Self::ServiceLost => "service-lost",
             Self::ServiceDown => "service-down",
             Self::ElectionWithoutCandidate => "election-without-candidate",
+            Self::LeaderStalled => "leader-stalled",
             Self::PartitionsUnowned => "partitions-unowned",
             Self::ServiceBelowMinimum => "service-below-minimum",
             Self::ServiceFlapping => "service-flapping",
@@ -122,7 +126,7 @@ impl ProblemKind {
     pub fn default_threshold(self) -> Duration {
         match self {
             Self::ServiceLost | Self::ServiceDown | Self::ServiceBelowMinimum => GRACE,
-            Self::HostDown | Self::ElectionWithoutCandidate => GRACE,
+            Self::HostDown | Self::ElectionWithoutCandidate | Self::LeaderStalled => GRACE,
             Self::PartitionsUnowned | Self::JobOverdue | Self::JobWithoutReplica | Self::JobSkipsTicks => {
                 MINUTE
             }
@@ -159,7 +163,9 @@ impl ProblemKind {
             | Self::JobSkipsTicks => SubjectKind::Job,
             Self::ReleaseRejected | Self::ReadersLag | Self::RolloutForgotten => SubjectKind::Config,
             Self::QueueOldMessage | Self::QueueDeadLetters => SubjectKind::Queue,
-            Self::ElectionWithoutCandidate | Self::ElectionFlapping => SubjectKind::Election,
+            Self::ElectionWithoutCandidate | Self::LeaderStalled | Self::ElectionFlapping => {
+                SubjectKind::Election
+            }
             Self::HostDown => SubjectKind::Host,
             Self::PartitionsUnowned => SubjectKind::Shards,
             Self::LockHeldLong => SubjectKind::Lock,
@@ -175,6 +181,9 @@ impl ProblemKind {
             Self::ServiceLost => "Read the log of the instance that ended last, and start the service again.",
             Self::ServiceDown => "Mend the cause that the instances report.",
             Self::ElectionWithoutCandidate => "Read the log of the last leader, and start a candidate.",
+            Self::LeaderStalled => {
+                "Restart the leader, and give it a health check so that it resigns by itself."
+            }
             Self::PartitionsUnowned => "Start a member of the group, or read the logs of those that run.",
             Self::ServiceBelowMinimum => "Start or mend instances, or declare a lower minimum.",
             Self::ServiceFlapping => "Read the log of an instance around the times of its failures.",
@@ -219,6 +228,7 @@ impl ProblemKind {
             Self::JobFailed | Self::JobRunsLong | Self::JobSkipsTicks => format!("job runs {name}"),
             Self::JobOverdue | Self::JobWithoutReplica => format!("job list {name}"),
             Self::ReleaseRejected | Self::ReadersLag => format!("config readers {name}"),
+            Self::LeaderStalled => format!("leader {name}"),
             Self::RolloutForgotten => format!("config history {name}"),
             // `locks` takes a name such as `release` for a subcommand.
             Self::LockHeldLong | Self::PartitionsUnowned => format!("locks -- {}", shell_word(&subject.name)),

@@ -44,6 +44,7 @@ fn can_lose_start(kind: ProblemKind) -> bool {
         | JobWithoutReplica | LockHeldLong => true,
         ServiceFlapping
         | ElectionWithoutCandidate
+        | LeaderStalled
         | ElectionFlapping
         | JobFailed
         | JobOverdue

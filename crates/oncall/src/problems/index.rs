@@ -1,10 +1,10 @@
 //! The index of recipes, with the notes of operators.
 
 use folkmoot_client::kv::GetOptions;
-use folkmoot_client::recipes::decode::recorded_recipe;
+use folkmoot_client::recipes::decode::{recorded_recipe, stalled_since_ms};
 use folkmoot_client::{CATALOG_PREFIX, Client, Error, ErrorKind, Get, Keys, Pages, RecipeKind, Result};
 
-use super::{Problem, ProblemKind};
+use super::{Problem, ProblemKind, has_lasted};
 use crate::notes::{self, Notes};
 use crate::scope::Scope;
 use crate::subject::{Subject, SubjectKind};
@@ -50,7 +50,15 @@ pub(super) struct Index {
     /// `None` before the first read.
     fingerprints: Option<Vec<Fingerprint>>,
     recipes: Vec<(String, RecipeKind)>,
+    stalls: Vec<Stall>,
     notes: Notes,
+}
+
+/// A leader's report that its event loop is blocked.
+struct Stall {
+    election: Subject,
+    revision: i64,
+    since_ms: i64,
 }
 
 /// Returns the recipe that a key of the index records, unless the key is too long to keep. Any client chooses names,
@@ -85,6 +93,12 @@ impl Index {
             for kv in &page.kvs {
                 match recipe_of(&kv.key) {
                     Some((name, kind)) if scope.covers(&format!("{name}/")) => {
+                        if kind == RecipeKind::Election
+                            && let Some(since_ms) = stalled_since_ms(&kv.value)
+                        {
+                            let election = Subject::new(SubjectKind::Election, &name);
+                            self.stalls.push(Stall { election, revision: kv.mod_revision, since_ms });
+                        }
                         self.recipes.push((name, kind))
                     }
                     // The caller may read the record, but not the keys of its recipe.
@@ -119,9 +133,23 @@ impl Index {
         })
     }
 
+    /// Returns a problem for each leader that has been stalled for its threshold.
+    pub fn stalled_leaders(&self, now_ms: i64) -> impl Iterator<Item = Problem> {
+        const KIND: ProblemKind = ProblemKind::LeaderStalled;
+        const CAUSE: &str = "Its leader's event loop is blocked, so it still leads but makes no progress.";
+        let lasting = self.stalls.iter().filter(move |stall| {
+            has_lasted(Some(stall.since_ms), self.notes.threshold(&stall.election, KIND), now_ms)
+        });
+        lasting.map(|stall| {
+            Problem::new(KIND, stall.election.clone(), stall.revision, Some(stall.since_ms), CAUSE)
+        })
+    }
+
     pub fn bytes_held(&self) -> usize {
         let recipes: usize = self.recipes.iter().map(|(name, _)| RECIPE_BYTES + name.len()).sum();
-        recipes + self.notes.bytes_held()
+        let stalls: usize =
+            self.stalls.iter().map(|stall| size_of::<Stall>() + stall.election.name.len()).sum();
+        recipes + stalls + self.notes.bytes_held()
     }
 }
 

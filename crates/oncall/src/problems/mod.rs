@@ -267,6 +267,7 @@ impl Survey {
 
         let found = lists.into_iter().flatten().chain(cache.index.damaged_notes()).chain(failures);
         let mut found: Vec<_> = found.collect();
+        found.extend(cache.index.stalled_leaders(now_ms));
         cache.horizon.apply(&mut found, notes, now_ms);
         Ok(arrange(found, notes, now_ms))
     }

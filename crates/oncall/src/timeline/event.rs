@@ -74,6 +74,10 @@ event_kinds! {
     LeaderResigned = "leader-resigned",
     /// The lease of a leader expired.
     LeaderLost = "leader-lost",
+    /// The event loop of a leader is blocked.
+    LeaderStalled = "leader-stalled",
+    /// The event loop of a stalled leader runs again.
+    LeaderRecovered = "leader-recovered",
     /// The first replica of a job started.
     JobCreated = "job-created",
     /// A job was deleted.

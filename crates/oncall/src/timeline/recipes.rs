@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use folkmoot_client::recipes::decode::{DeadLetter, JobKey, candidate_key};
+use folkmoot_client::recipes::decode::{DeadLetter, JobKey, candidate_key, stalled_since_ms};
 use folkmoot_client::{Client, Get, KeyChange, Keys, Result};
 
 use super::event::{Event, EventKind};
@@ -152,10 +152,15 @@ impl Recipes {
         let failure = ending::failure_of_leader(change.value.as_deref());
         if let Some(leader) = current.as_mut().filter(|leader| leader.lease == change.lease) {
             leader.failure = failure;
+            return stall_changed(subject, leader, change);
+        }
+        // A leader that has ended may still report or clear its stall. That is no election.
+        let is_clearing = current.is_none() && is_stalled(&change.previous);
+        let value = lookups.candidates.get(&(candidate_key(&subject.name, change.lease), change.revision));
+        if value.is_none() && (is_clearing || is_stalled(&change.value)) {
             return None;
         }
 
-        let value = lookups.candidates.get(&(candidate_key(&subject.name, change.lease), change.revision));
         let name = value.cloned().unwrap_or_else(|| format!("{:x}", change.lease));
         let text = format!("Candidate {name} became the leader of {subject}");
         let event = Event::of(change, EventKind::LeaderElected, subject, &text).about(&name);
@@ -173,6 +178,26 @@ impl Recipes {
         let current = self.known.get_mut(&subject)?;
         let leader = current.take_if(|leader| candidate_key(name, leader.lease) == change.key)?;
         Some(leader_ended(&subject, &leader, change))
+    }
+}
+
+fn is_stalled(record: &Option<Bytes>) -> bool {
+    record.as_deref().and_then(stalled_since_ms).is_some()
+}
+
+/// Returns the start or the end of a stall, if this change of the leader's record is one.
+fn stall_changed(election: &Subject, leader: &Leader, change: &KeyChange) -> Option<Event> {
+    let name = &leader.name;
+    match (is_stalled(&change.previous), is_stalled(&change.value)) {
+        (false, true) => {
+            let text = format!("Leader {name} of {election} stalled: its event loop is blocked");
+            Some(Event::of(change, EventKind::LeaderStalled, election, &text).about(name).bad())
+        }
+        (true, false) if leader.failure.is_none() => {
+            let text = format!("Leader {name} of {election} is running again");
+            Some(Event::of(change, EventKind::LeaderRecovered, election, &text).about(name))
+        }
+        _ => None,
     }
 }
 

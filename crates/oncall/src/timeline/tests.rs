@@ -227,6 +227,24 @@ fn a_leader_ends_once_and_a_waiting_candidate_has_no_event() {
 }
 
 #[test]
+fn a_stall_has_a_start_and_an_end_and_is_neither_a_failure_nor_an_election() {
+    let record = ".folkmoot/recipes/boss/election";
+    let stall = [change(record, Some(""), Some("stalled 5"))];
+    let recovery = [change(record, Some("stalled 5"), Some(""))];
+    let stalled = "! Leader host-a of election boss stalled: its event loop is blocked.";
+    let mut timeline = Timeline::of_all();
+    timeline.text(&[create(record, "")]);
+
+    assert_eq!(timeline.text(&stall), stalled);
+    assert_eq!(timeline.text(&recovery), "Leader host-a of election boss is running again.");
+
+    assert_eq!(timeline.text(&stall), stalled);
+    assert_eq!(timeline.text(&[delete("boss/ab", "host-a")]), "Leader host-a of election boss resigned.");
+    timeline.lookups.candidates.clear();
+    assert_eq!(timeline.text(&recovery), "");
+}
+
+#[test]
 fn a_release_is_one_event_and_names_no_value() {
     let item = || create("config/shop/items/token", "SEKRET");
     let release = |kind: &str| {
