@@ -10,6 +10,7 @@ use folkmoot_client::{
 };
 use futures_util::FutureExt as _;
 
+use super::leader_check::LeaderCheckArgs;
 use super::lock::{SessionArgs, excuse_failed_release, key_of, lost, release_in_time};
 use crate::child::{self, ChildArgs, Running};
 use crate::context::Context;
@@ -44,11 +45,16 @@ const PROBE_LEASE_TTL: Duration = Duration::from_secs(1);
 /// with a delay of up to 5 s. It gives up only a command that has never run for a second, after five
 /// failures without a known outage. Use --once for a command that must not be repeated. Without a command,
 /// a loss ends folkmoot with code 1.
+///
+/// With a health check, a leader that hangs is replaced: a check that keeps failing counts as a failure of the
+/// command. Without a command, folkmoot campaigns once the check passes, and exits with code 1 when it fails.
 #[derive(Args)]
 #[command(after_help = "\
 Examples:
   folkmoot elect scheduler host-a                  leads as host-a until Ctrl-C
   folkmoot elect scheduler host-a -- ./scheduler   runs it while leading
+  folkmoot elect relay host-a --check-http http://127.0.0.1:8080/health \\
+    -- ./relay                                     resigns if it hangs
   folkmoot elect -l scheduler                      prints every leader
   folkmoot elect -l scheduler -w json              as JSON, one per line")]
 pub struct ElectArgs {
@@ -61,7 +67,7 @@ pub struct ElectArgs {
     #[arg(last = true, conflicts_with = "listen")]
     command: Vec<OsString>,
     /// Print every leader instead of campaigning
-    #[arg(short, long)]
+    #[arg(short, long, conflicts_with = "probe")]
     listen: bool,
     /// Run the command at most once; exit with code 1 if the leadership is lost
     #[arg(long, requires = "command")]
@@ -73,6 +79,8 @@ pub struct ElectArgs {
     session: SessionArgs,
     #[command(flatten)]
     child: ChildArgs,
+    #[command(flatten)]
+    check: LeaderCheckArgs,
 }
 
 impl ElectArgs {
@@ -87,6 +95,15 @@ impl ElectArgs {
                 () = stop_requests.next() => Ok(()),
             };
         };
+
+        // A command runs only while it leads, so it cannot be checked beforehand.
+        let check = self.check.build()?;
+        if self.command.is_empty() {
+            tokio::select! {
+                healthy = check.until_healthy(self.timeout) => healthy?,
+                () = stop_requests.next() => return Err(interrupted()),
+            }
+        }
 
         let repeats = !self.command.is_empty() && !self.once;
         let store = if repeats {
@@ -120,10 +137,18 @@ impl ElectArgs {
 
             let run = LeaderRun::of(&leadership);
             let mut was_lost = false;
+            let mut failed_check = None;
             let loss = async {
-                let why = leadership.lost().await;
-                was_lost = true;
-                lost("leadership", &why)
+                tokio::select! {
+                    why = leadership.lost() => {
+                        was_lost = true;
+                        lost("leadership", &why)
+                    }
+                    reason = check.until_unhealthy() => {
+                        failed_check = Some(reason.clone());
+                        Failure::new(reason)
+                    }
+                }
             };
             let started = Instant::now();
             let outcome = self.lead(context, &leadership, loss, &mut stop_leading).await;
@@ -133,7 +158,8 @@ impl ElectArgs {
             let was_lost = was_lost || outcome.as_ref().is_err_and(|failure| *failure == child::expired());
             let was_stopped = stop_requests.next().now_or_never().is_some();
             let is_recorded = !was_stopped && !was_lost && !conventions().campaigns_like_etcdctl;
-            let crash = outcome.as_ref().err().filter(|_| is_recorded).and_then(crash_of);
+            let crash =
+                failed_check.or_else(|| outcome.as_ref().err().and_then(crash_of)).filter(|_| is_recorded);
 
             // A lost session needs no resignation, and the store may be unreachable.
             let resigned = match leadership.check() {

@@ -1,4 +1,4 @@
-//! The health checks of `registry register` and `config exec`.
+//! The health checks of `registry register`, `config exec` and `elect`.
 
 use std::convert::Infallible;
 use std::time::Duration;

@@ -26,6 +26,7 @@ pub mod import;
 pub mod inspect;
 pub mod job;
 pub mod kv;
+mod leader_check;
 pub mod lease;
 pub mod local;
 pub mod lock;
@@ -49,7 +50,6 @@ pub mod upgrade;
 pub mod user;
 pub mod watch;
 
-pub use inspect::advise;
 
 /// The commands that speak to members.
 #[derive(Subcommand)]

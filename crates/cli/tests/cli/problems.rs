@@ -78,6 +78,55 @@ fn a_leader_whose_command_fails_is_lost_and_three_of_them_flap() {
 }
 
 #[test]
+fn e_9_a_command_that_hangs_or_never_starts_is_killed_and_its_check_is_the_cause() {
+    let server = Server::start();
+    output(&server, "problems threshold election-without-candidate 0s");
+    let folder = tempfile::tempdir().expect("has a folder");
+    let check = folder.path().join("check");
+    // A slow start of two checks, one success, and then a failure with another status.
+    let script =
+        "echo >> $0.runs; case $(($(wc -l < $0.runs))) in 1|2) exit 2;; 3) exit 0;; *) exit 1;; esac";
+    std::fs::write(&check, script).expect("is written");
+    let check = format!("--check-command=sh {}", check.display());
+
+    for (name, start_timeout) in [("hangs", "1h"), ("never-starts", "3s")] {
+        let flags = "--once --kill-after 1s --check-interval 1s --check-failures 1";
+        let line = format!("elect {name} a {flags} --start-timeout {start_timeout}");
+        let command = [check.as_str(), "--", "sh", "-c", "trap '' TERM; sleep 600"];
+        let ended = run(&mut server.command(line.split(' ').chain(command)), "");
+
+        let reason = "health check failed: exited with status 1";
+        assert_eq!(ended.status.code(), Some(1), "{ended:?}");
+        assert!(output(&server, &format!("problems {name} -w json")).contains(reason));
+        assert!(output(&server, &format!("events {name}")).contains(reason));
+    }
+}
+
+#[test]
+fn e_9_a_candidate_without_a_command_does_not_campaign_while_its_check_fails() {
+    let server = Server::start();
+    let ended = server.run(["elect", "report", "a", "--check-command=false", "--timeout=1s"]);
+    assert!(String::from_utf8_lossy(&ended.stderr).contains("health check failed"), "{ended:?}");
+    assert!(!output(&server, "events").contains("report"));
+}
+
+#[test]
+fn a_stalled_leader_is_listed_from_its_start_and_counts_as_no_failure() {
+    for kind in STORES {
+        let server = Server::start_as(kind);
+        let record = ".folkmoot/recipes/report/election";
+        for _ in 0..3 {
+            server.run(["put", record, "stalled 1700000000000"]);
+            assert_eq!(listed(&server, "problems report"), ["leader-stalled report"]);
+            assert!(output(&server, "problems report -w json").contains("1700000000000"));
+
+            server.run(["put", record, ""]);
+            assert_eq!(listed(&server, "problems report"), [""; 0]);
+        }
+    }
+}
+
+#[test]
 fn a_compaction_raises_no_problem_before_its_threshold() {
     let server = Server::start();
     output(&server, "problems threshold service-lost 1h");
