@@ -76,7 +76,7 @@ export declare class Client {
   job(name: string, schedule: string, options: JobIn): Claims
   shards(name: string, partitions: number, ttlMs?: number | undefined | null): Claims
   consumer(name: string, options: ReceiveIn): Claims
-  candidate(name: string, options: AcquireIn): Claims
+  candidate(name: string, options: AcquireIn, ping: (arg: number) => void, check?: ((arg: number) => void) | undefined | null): Claims
   stm(): Stm
   lastRun(name: string, cancel?: number | undefined | null): Promise<JobRun | undefined | null>
   view(prefix: Buffer, cancel?: number | undefined | null): Promise<View>
@@ -132,7 +132,7 @@ export declare class ConfigStream {
 }
 
 export declare class Election {
-  campaign(value: Buffer, timeoutMs?: number | undefined | null, cancel?: number | undefined | null): Promise<Held>
+  campaign(value: Buffer, ping: (arg: number) => void, timeoutMs?: number | undefined | null, cancel?: number | undefined | null): Promise<Held>
   leader(cancel?: number | undefined | null): Promise<Leader | undefined | null>
   observe(cancel?: number | undefined | null): Promise<LeaderStream>
 }

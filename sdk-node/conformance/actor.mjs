@@ -83,6 +83,12 @@ const work = (args, signal) => async (guard) => {
   return show.token(guard.fencingToken)
 }
 
+/** Returns a check that fails while the key `down_while` exists. */
+function healthCheck({ down_while: key }) {
+  if (!key) return undefined
+  return async () => (await client.get(key)).kvs.length === 0 || { health: 'down', reason: 'stuck' }
+}
+
 /** Waits for the first change of a key after a write. */
 async function changed(key, { header }, signal) {
   const watch = await client.watch(key, { fromRevision: header.revision + 1n })
@@ -302,7 +308,8 @@ const operations = {
   'mutex.run': (args, signal) => mutex(args).withLock(work(args, signal), { signal }),
   'client.with_lock': (args, signal) =>
     client.withLock(args.name, args.nested ? () => client.lock(args.name) : work(args, signal), { signal }),
-  'client.lead': (args, signal) => client.lead(args.name, work(args), { value: args.value, signal }),
+  'client.lead': (args, signal) =>
+    client.lead(args.name, work(args), { value: args.value, healthCheck: healthCheck(args), signal }),
   'mutex.unlock': async (args) => ({ held: await taken(args, 'lock').guard.unlock() }),
   'election.run': (args, signal) => election(args).lead(text(args.value), work(args, signal), { signal }),
   'election.resign': async (args) => ({ held: await taken(args, 'lead').guard.resign() }),

@@ -7,6 +7,7 @@ use napi_derive::napi;
 use super::call::{buffer, bytes, call, each, fail, maybe_millis, signed};
 use super::client::Client;
 use super::kv::{KeyValue, unknown};
+use super::registry::health_check;
 use super::session::{AcquireIn, Held};
 
 #[napi(object)]
@@ -100,8 +101,16 @@ impl Client {
     }
 
     #[napi]
-    pub fn candidate(&self, name: String, options: AcquireIn) -> Result<Claims> {
-        Ok(Claims(self.0.candidate(name, options.convert()?).map_err(fail)?))
+    pub fn candidate(
+        &self,
+        name: String,
+        options: AcquireIn,
+        ping: Function<u32, ()>,
+        check: Option<Function<u32, ()>>,
+    ) -> Result<Claims> {
+        let check = check.as_ref().map(health_check).transpose()?;
+        let event_loop = Some(bridge::EventLoop(health_check(&ping)?));
+        Ok(Claims(self.0.candidate(name, options.convert()?, check, event_loop).map_err(fail)?))
     }
 
     #[napi]

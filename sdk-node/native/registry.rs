@@ -1,6 +1,7 @@
 //! The service registry.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 
 use folkmoot_bridge as bridge;
 use napi::bindgen_prelude::*;
@@ -183,6 +184,11 @@ pub fn answer_probe(number: u32, health: String, reason: String) -> Result<()> {
 
 struct Check(Weak<u32>);
 
+/// Wraps a function that passes its argument to [`answer_probe`].
+pub(crate) fn health_check(function: &Function<u32, ()>) -> Result<Arc<dyn bridge::HealthCheck>> {
+    Ok(Arc::new(Check(weak(function)?)))
+}
+
 impl std::fmt::Debug for Check {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Check")
@@ -238,12 +244,7 @@ impl Registry {
         instance.ports = register.ports.into_iter().collect();
         instance.attrs = register.attrs.into_iter().collect();
         instance.tags = register.tags;
-        let check = match check {
-            Some(check) => {
-                Some(std::sync::Arc::new(Check(weak(&check)?)) as std::sync::Arc<dyn bridge::HealthCheck>)
-            }
-            None => None,
-        };
+        let check = check.as_ref().map(health_check).transpose()?;
         let registry = self.0.clone();
         call(env, cancel, async move { registry.register(instance, options, check).await }, Registration)
     }

@@ -8,6 +8,7 @@ use napi_derive::napi;
 use super::call::{buffer, bytes, call, each, fail, in_millis, maybe_millis, millis, text, weak};
 use super::client::Client;
 use super::kv::{Token, TxnIn, TxnOut, unknown};
+use super::registry::health_check;
 use super::stream::stream;
 
 fn state(state: bridge::SessionState) -> &'static str {
@@ -425,13 +426,20 @@ impl Election {
         &self,
         env: &'e Env,
         value: Buffer,
+        ping: Function<u32, ()>,
         timeout_ms: Option<f64>,
         cancel: Option<u32>,
     ) -> Result<PromiseRaw<'e, Held>> {
         let election = self.0.clone();
         let value = bytes(&value);
         let timeout = maybe_millis(timeout_ms)?;
-        call(env, cancel, async move { election.campaign(value, timeout).await }, Held::in_session)
+        let event_loop = Some(bridge::EventLoop(health_check(&ping)?));
+        call(
+            env,
+            cancel,
+            async move { election.campaign(value, timeout, event_loop).await },
+            Held::in_session,
+        )
     }
 
     #[napi]

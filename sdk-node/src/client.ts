@@ -6,7 +6,14 @@ import { atOnce, type CallOptions, call, kind } from './call.js'
 import type { Bytes, Int64 } from './check.js'
 import * as check from './check.js'
 import { Config } from './config.js'
-import { type Leader, type LeaderEvent, Leadership, type LeadOptions, leaderEvent } from './election.js'
+import {
+  answerPing,
+  type Leader,
+  type LeaderEvent,
+  Leadership,
+  type LeadOptions,
+  leaderEvent,
+} from './election.js'
 import {
   acquireIn,
   during,
@@ -34,7 +41,7 @@ import {
   Tick,
   View,
 } from './recipes.js'
-import { Registry } from './registry.js'
+import { prober, Registry } from './registry.js'
 import { Session } from './session.js'
 import type { Activity, KeyVersion, LockStatus } from './status.js'
 import { opened, type Stream, type StreamOptions } from './stream.js'
@@ -405,9 +412,10 @@ export class Client implements AsyncDisposable {
     work: (leadership: Leadership) => Promise<T> | T,
     options?: LeadOptions,
   ): Promise<T> {
-    check.known('options of lead', options, ['value', 'ttl', 'timeoutMs', 'signal'])
+    check.known('options of lead', options, ['value', 'ttl', 'timeoutMs', 'healthCheck', 'signal'])
     const given = acquireIn(check.bytes('value', options?.value ?? ''), options)
-    const claims = atOnce(() => this.#native.candidate(check.text('name', name), given))
+    const ask = prober(options?.healthCheck, { name })
+    const claims = atOnce(() => this.#native.candidate(check.text('name', name), given, answerPing, ask))
     return untilDone(claims, Leadership, work, options?.signal)
   }
   /**

@@ -1,10 +1,11 @@
 /** Elections. */
 
-import type * as native from '../native.cjs'
+import * as native from '../native.cjs'
 import { type CallOptions, call } from './call.js'
 import type { Bytes } from './check.js'
 import * as check from './check.js'
 import { during, Held, release, type WaitOptions } from './held.js'
+import type { RegisterOptions } from './registry.js'
 import { opened, type Stream, type StreamOptions } from './stream.js'
 
 /** The leader of an election. */
@@ -24,6 +25,17 @@ export interface LeadOptions extends WaitOptions {
   ttl?: number | undefined
   /** Value that is published during the leadership; `host:pid` by default. */
   value?: Bytes | undefined
+  /**
+   * Runs every 5 s during the leadership. After three failures in a row, the leader resigns. It campaigns again once
+   * its work has ended and the check has passed twice. `true`, `up`, `degraded` and `starting` pass. An error, a
+   * result that takes longer than 3 s, and a blocked event loop all fail.
+   */
+  healthCheck?: RegisterOptions['healthCheck']
+}
+
+/** @internal Shows the native layer that the event loop is not blocked. */
+export function answerPing(request: number): void {
+  native.answerProbe(request, 'up', '')
 }
 
 /** A change of the leader. */
@@ -56,7 +68,9 @@ export class Election {
     check.known('options of campaign', options, ['timeoutMs', 'signal'])
     const proclaimed = check.bytes('value', value)
     const timeout = check.maybe(options?.timeoutMs, (timeout) => check.millis('timeoutMs', timeout))
-    const won = await call(options, (cancel) => this.#native.campaign(proclaimed, timeout, cancel))
+    const won = await call(options, (cancel) =>
+      this.#native.campaign(proclaimed, answerPing, timeout, cancel),
+    )
     return new Leadership(won)
   }
   /** Returns the current leader; `undefined` if there is none. */

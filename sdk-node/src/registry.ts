@@ -205,11 +205,7 @@ export class Registry {
       ttlMs: check.maybe(options?.ttl, (ttl) => check.ttl('ttl', ttl)),
       conflict: check.oneOf('onConflict', options?.onConflict ?? 'fail', ['fail', 'takeover', 'suffix']),
     }
-    const ask = check.maybe(options?.healthCheck, (healthCheck) => {
-      check.callable('healthCheck', healthCheck)
-      const probe: HealthProbe = { healthCheck, warned: false, service: given.service }
-      return (request: number) => void reportHealth(request, probe)
-    })
+    const ask = prober(options?.healthCheck, { service: given.service })
     const entry = await call(options, (cancel) => this.#native.register(given, ask, cancel))
     return new Registration(entry)
   }
@@ -288,7 +284,20 @@ interface HealthProbe {
   healthCheck: () => CheckResult | Promise<CheckResult>
   /** Whether the last check failed. Consecutive failures cause only one warning. */
   warned: boolean
-  service: string
+  /** The fields that name the service or election in a warning. */
+  subject: Record<string, string>
+}
+
+/** @internal Returns the function through which the native layer runs a health check. */
+export function prober(
+  given: RegisterOptions['healthCheck'],
+  subject: Record<string, string>,
+): ((request: number) => void) | undefined {
+  return check.maybe(given, (healthCheck) => {
+    check.callable('healthCheck', healthCheck)
+    const probe: HealthProbe = { healthCheck, warned: false, subject }
+    return (request: number) => void reportHealth(request, probe)
+  })
 }
 
 /** Returns the result of a check as a report, or `undefined` if it is invalid. */
@@ -313,12 +322,7 @@ async function reportHealth(request: number, probe: HealthProbe): Promise<void> 
   }
   native.answerProbe(request, report.health, report.reason)
   if (trouble !== undefined && !probe.warned) {
-    warn(
-      'health check failed, counting it as down',
-      { service: probe.service },
-      trouble,
-      'FOLKMOOT_HEALTH_CHECK',
-    )
+    warn('health check failed, counting it as down', probe.subject, trouble, 'FOLKMOOT_HEALTH_CHECK')
   }
   probe.warned = trouble !== undefined
 }

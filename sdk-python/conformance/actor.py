@@ -238,6 +238,15 @@ async def work(client: folkmoot.Client, a: Args, held: Any) -> Args:
     return token(held)
 
 
+def health_check(client: folkmoot.Client, a: Args) -> folkmoot.HealthCheck | None:
+    """Return a check that fails while the key ``down_while`` exists."""
+
+    async def check() -> tuple[bool, str]:
+        return await client.get(a["down_while"]) is None, "stuck"
+
+    return check if a.get("down_while") else None
+
+
 async def keyed(actor: Actor, client: folkmoot.Client, op: str, a: Args) -> Any:
     """Execute an operation on keys or leases."""
     if op == "kv.put":
@@ -294,7 +303,9 @@ async def held(actor: Actor, client: folkmoot.Client, op: str, a: Args) -> Any:
         async with client.lock(a["name"]) as guard:
             return await (client.lock(a["name"]) if a.get("nested") else work(client, a, guard))
     if op == "client.lead":
-        return await client.lead(a["name"], lambda lead: work(client, a, lead), value=a["value"])
+        return await client.lead(
+            a["name"], lambda lead: work(client, a, lead), value=a["value"], health=health_check(client, a)
+        )
     if op == "mutex.unlock":
         return {"held": await actor.taken(a, "lock").it.unlock()}
     if op == "election.resign":

@@ -33,6 +33,11 @@ impl Callback {
     }
 }
 
+/// Wraps a callable that takes a `Probe`.
+pub(crate) fn health_check(callable: Py<PyAny>) -> Arc<dyn bridge::HealthCheck> {
+    Arc::new(Callback(callable))
+}
+
 impl bridge::Log for Callback {
     fn log(&self, record: bridge::LogRecord) {
         // The levels of Python's module `logging`.

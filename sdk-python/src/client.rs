@@ -3,6 +3,7 @@
 use folkmoot_bridge as bridge;
 use pyo3::prelude::*;
 
+use crate::callback::health_check;
 use crate::config::Config;
 use crate::convert::{Get, Keys, PutResult, Txn, bytes, delete, duration, durations, named};
 use crate::error::Raise as _;
@@ -270,8 +271,17 @@ calls! { Client {
         Ok(self.0.consumer(name, receive_options(options)?).raise(py)?.into())
     }
 
-    fn candidate(&self, py: Python<'_>, name: String, options: AcquireTuple) -> PyResult<Claims> {
-        Ok(self.0.candidate(name, acquire_options(options)?).raise(py)?.into())
+    fn candidate(
+        &self,
+        py: Python<'_>,
+        name: String,
+        options: AcquireTuple,
+        check: Option<Py<PyAny>>,
+        ping: Option<Py<PyAny>>,
+    ) -> PyResult<Claims> {
+        let check = check.map(health_check);
+        let event_loop = ping.map(health_check).map(bridge::EventLoop);
+        Ok(self.0.candidate(name, acquire_options(options)?, check, event_loop).raise(py)?.into())
     }
 
     fn stm(&self, py: Python<'_>) -> PyResult<Stm> {

@@ -3,6 +3,7 @@
 use folkmoot_bridge as bridge;
 use pyo3::prelude::*;
 
+use crate::callback::health_check;
 use crate::convert::{ToPy as _, Txn, bytes, duration, durations};
 use crate::error::Raise as _;
 use crate::macros::{calls, class};
@@ -118,11 +119,18 @@ calls! { Election {
     leader();
     observe();
 } and {
-    fn campaign(&self, py: Python<'_>, value: &[u8], timeout: Option<f64>) -> PyResult<Pending> {
+    fn campaign(
+        &self,
+        py: Python<'_>,
+        value: &[u8],
+        timeout: Option<f64>,
+        ping: Option<Py<PyAny>>,
+    ) -> PyResult<Pending> {
         let election = self.0.clone();
         let value = bytes(value);
         let timeout = durations(timeout)?;
-        start(py, async move { election.campaign(value, timeout).await })
+        let event_loop = ping.map(health_check).map(bridge::EventLoop);
+        start(py, async move { election.campaign(value, timeout, event_loop).await })
     }
 } }
 

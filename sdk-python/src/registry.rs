@@ -1,12 +1,11 @@
 //! The service registry.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use folkmoot_bridge as bridge;
 use pyo3::prelude::*;
 
-use crate::callback::Callback;
+use crate::callback::{Callback, health_check};
 use crate::convert::{ToPy as _, bytes, duration, durations, health, named};
 use crate::error::Raise as _;
 use crate::macros::{calls, class};
@@ -80,7 +79,7 @@ calls! { Registry {
         instance.tags = tags;
         let on_conflict = named("on_conflict", on_conflict, &CONFLICTS)?;
         let options = bridge::RegisterOptions { ttl: durations(ttl)?, on_conflict };
-        let check = check.map(|check| Arc::new(Callback(check)) as Arc<dyn bridge::HealthCheck>);
+        let check = check.map(health_check);
         let registry = self.0.clone();
         start(py, async move { registry.register(instance, options, check).await })
     }

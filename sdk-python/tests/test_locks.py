@@ -21,8 +21,9 @@ from folkmoot import (
     SessionLost,
     WouldBlock,
 )
+from folkmoot.sync import Client as SyncClient
 
-from .conftest import eventually
+from .conftest import eventually, eventually_sync
 from .testd import Store
 
 
@@ -302,3 +303,42 @@ async def test_m_4_a_wait_that_is_cancelled_just_before_the_close_leaves_no_key(
                 with suppress(asyncio.CancelledError):
                     await waiting
             assert await keys_of(client, "m/") == 1
+
+
+@pytest.mark.slow
+async def test_e_9_e_10_a_blocked_loop_deposes_only_a_leader_with_a_check(own_server: Store) -> None:
+    terms: asyncio.Queue[folkmoot.Leadership] = asyncio.Queue()
+
+    async def work(leadership: folkmoot.Leadership) -> None:
+        terms.put_nowait(leadership)
+        await asyncio.Event().wait()
+
+    def is_stalled(name: str) -> bool:
+        record = observer.get(f".folkmoot/recipes/{name}/election")
+        return record is not None and record.value.startswith(b"stalled ")
+
+    async def have_recovered() -> bool:
+        return not is_stalled("plain") and not is_stalled("manual")
+
+    async with Client(own_server.endpoint) as client, client.session() as session:
+        manual = await session.election("manual").campaign()
+        leaders = [asyncio.create_task(client.lead("plain", work))]
+        plain = await terms.get()
+        # This check runs on another thread, where it would pass.
+        leaders.append(asyncio.create_task(client.lead("checked", work, ttl=5, health=lambda: True)))
+        checked = await terms.get()
+
+        with SyncClient(own_server.endpoint) as observer:
+            # These waits block the event loop.
+            eventually_sync("the reports", lambda: is_stalled("plain") and is_stalled("manual"))
+            eventually_sync("the resignation", lambda: observer.leader("checked") is None)
+            with pytest.raises(SessionLost, match="event loop is blocked"):
+                checked.check()
+            await eventually("the end of the reports", have_recovered)
+
+        await plain.proclaim("still leading")
+        assert await manual.resign()
+        assert (await terms.get()).token.revision > checked.token.revision
+        for leader in leaders:
+            leader.cancel()
+        await asyncio.wait(leaders)

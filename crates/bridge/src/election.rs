@@ -10,6 +10,7 @@ use futures_util::TryFutureExt as _;
 use crate::client::Client;
 use crate::error::BridgeError;
 use crate::ffi_guard::{OwnedByProcess, Result, ffi_future};
+use crate::health::EventLoop;
 use crate::held::{Held, NO_CALLER, Queue, Resource};
 use crate::session::Session;
 use crate::stream::{Cell, Source, stream};
@@ -84,9 +85,14 @@ impl Election {
     ///
     /// # Cancel safety
     /// Dropping the future withdraws the candidacy. If the campaign had just been won, the client resigns.
-    pub async fn campaign(&self, value: Bytes, timeout: Option<Duration>) -> Result<Held, BridgeError> {
+    pub async fn campaign(
+        &self,
+        value: Bytes,
+        timeout: Option<Duration>,
+        event_loop: Option<EventLoop>,
+    ) -> Result<Held, BridgeError> {
         let Inner { election, queue } = self.0.get()?;
-        let campaign = election.campaign(value).map_ok(Resource::Leadership);
+        let campaign = election.campaign(value).map_ok(|won| Resource::leadership(won, event_loop));
         ffi_future(queue.acquire(NO_CALLER, timeout, "election not won", campaign)).await
     }
 

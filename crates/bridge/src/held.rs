@@ -12,6 +12,7 @@ use tokio::sync::{RwLock, watch};
 
 use crate::error::BridgeError;
 use crate::ffi_guard::{OwnedByProcess, Result, detached, ffi_call, ffi_future};
+use crate::health::EventLoop;
 
 /// The `caller` of a call that does not identify its task or thread.
 pub(crate) const NO_CALLER: i64 = 0;
@@ -35,6 +36,14 @@ macro_rules! each {
 }
 
 impl Resource {
+    /// Wraps a leadership. The pings start here, because a candidate can win while its event loop is blocked.
+    pub fn leadership(won: sdk::Leadership, event_loop: Option<EventLoop>) -> Self {
+        if let Some(event_loop) = event_loop {
+            event_loop.report_stalls(&won);
+        }
+        Self::Leadership(won)
+    }
+
     fn kind(&self) -> Kind {
         match self {
             Self::Lock(_) => Kind::Lock,

@@ -66,6 +66,7 @@ mod config;
 mod election;
 mod error;
 mod ffi_guard;
+mod health;
 mod held;
 mod kv;
 mod log;
@@ -110,13 +111,12 @@ pub use folkmoot_client::{
     WatchBatch,
 };
 pub use folkmoot_client::{TraceParent, start_with_parent, with_parent};
+pub use health::{EventLoop, HealthCheck, Probe};
 pub use held::Held;
 pub use log::{Log, LogLevel, LogRecord, log_to};
 pub use mutex::Mutex;
 pub use recipes::{Claims, Stm, View};
-pub use registry::{
-    Balancer, HealthCheck, Pick, Probe, Registration, RegistrationStream, Registry, ServiceStream,
-};
+pub use registry::{Balancer, Pick, Registration, RegistrationStream, Registry, ServiceStream};
 pub use session::{Session, StateStream};
 pub use shared_task::{Running, spawn, spawn_short};
 pub use watch::WatchStream;

@@ -14,6 +14,7 @@ use tokio::sync::{Mutex, MutexGuard, watch};
 use crate::client::Client;
 use crate::error::BridgeError;
 use crate::ffi_guard::{OwnedByProcess, Result, detached, ffi_call, ffi_future};
+use crate::health::{EventLoop, HealthCheck, LeaderCheck};
 use crate::held::{Held, Resource};
 
 impl Client {
@@ -54,10 +55,26 @@ impl Client {
     }
 
     /// Returns the leaderships that this process will win. [`Held::should_retry`] decides whether to claim the next.
-    pub fn candidate(&self, name: String, options: sdk::AcquireOptions) -> Result<Claims, BridgeError> {
+    ///
+    /// With a `check`, a leader resigns if that fails or its `event_loop` is blocked. Without one, a blocked loop is
+    /// only reported.
+    pub fn candidate(
+        &self,
+        name: String,
+        options: sdk::AcquireOptions,
+        check: Option<Arc<dyn HealthCheck>>,
+        event_loop: Option<EventLoop>,
+    ) -> Result<Claims, BridgeError> {
         ffi_call(|| {
             let candidate = self.sdk()?.candidate(&name, options);
-            Ok(Claims::new(Source::Election(candidate)))
+            let source = match check {
+                Some(check) => {
+                    let check = LeaderCheck::new(check, event_loop);
+                    Source::Election(candidate.health(move || check.clone().run()), None)
+                }
+                None => Source::Election(candidate, event_loop),
+            };
+            Ok(Claims::new(source))
         })
     }
 
@@ -126,14 +143,18 @@ impl Client {
 #[derive(Debug)]
 enum Source {
     Work(sdk::Claims),
-    Election(sdk::Candidate),
+    /// A candidate, and the event loop whose stalls it reports.
+    Election(sdk::Candidate, Option<EventLoop>),
 }
 
 impl Source {
     async fn claim(&mut self) -> Result<Held> {
         Ok(match self {
             Self::Work(claims) => claims.claim().await?.into(),
-            Self::Election(candidate) => Held::new(Resource::Leadership(candidate.campaign().await?)),
+            Self::Election(candidate, event_loop) => {
+                let won = candidate.campaign().await?;
+                Held::new(Resource::leadership(won, event_loop.clone()))
+            }
         })
     }
 }

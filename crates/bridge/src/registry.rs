@@ -1,44 +1,22 @@
 //! Service registry: instances, subscriptions and load balancing.
 
-use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use folkmoot_client::recipes::registry::{
-    self as recipe, Health, HealthReport, Instance, Policy, RegisterOptions, RegistrationEvent, ServiceEvent,
+    self as recipe, HealthReport, Instance, Policy, RegisterOptions, RegistrationEvent, ServiceEvent,
 };
 use futures_util::FutureExt as _;
 use parking_lot::Mutex as Lock;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::watch;
 
 use crate::client::Client;
 use crate::error::BridgeError;
 use crate::ffi_guard::{OwnedByProcess, Result, detached, ffi_call, ffi_future};
+use crate::health::{HealthCheck, run_check};
 use crate::stream::{Cell, Source, stream};
-
-/// The handle through which a health check reports its result. Dropping it without an answer counts as
-/// [`Health::Down`].
-#[derive(Debug)]
-pub struct Probe(Lock<Option<oneshot::Sender<HealthReport>>>);
-
-impl Probe {
-    /// Reports the result. Only the first answer counts.
-    pub fn answer(&self, report: HealthReport) {
-        if let Some(answer) = self.0.lock().take() {
-            // The receiver is gone if the answer comes too late.
-            let _ = answer.send(report);
-        }
-    }
-}
-
-/// A health check, which runs every 5 s. The health changes after three consecutive results other than [`Health::Up`],
-/// or after two consecutive `Up` results. A check that takes longer than 3 s counts as [`Health::Down`].
-pub trait HealthCheck: Send + Sync + fmt::Debug {
-    /// Reports the result through `probe`, either during this call or later. This method is allowed to block.
-    fn check(&self, probe: Probe);
-}
 
 #[derive(Debug)]
 pub(crate) struct RegistrationEvents(recipe::RegistrationEvents);
@@ -190,33 +168,6 @@ impl Registry {
     }
 }
 
-/// Runs one health check. `is_checking` is true while the previous check is still running. No new check starts in that
-/// case, because a hanging check would otherwise tie up more and more threads.
-async fn run_check(check: Arc<dyn HealthCheck>, is_checking: Arc<AtomicBool>) -> HealthReport {
-    if is_checking.swap(true, Ordering::AcqRel) {
-        return Health::Down.because("earlier check has not returned");
-    }
-
-    let (answer, answered) = oneshot::channel();
-    let probe = Probe(Lock::new(Some(answer)));
-    // The check may block, for example on an interpreter lock. If it panics, the probe is dropped, which counts as
-    // `Down`.
-    tokio::task::spawn_blocking(move || {
-        let _clear_on_drop = ClearOnDrop(is_checking);
-        check.check(probe);
-    });
-    answered.await.unwrap_or_else(|_| Health::Down.because("check ended without a result"))
-}
-
-/// Clears the `is_checking` flag on drop, so that the next check can run even if this one panicked.
-struct ClearOnDrop(Arc<AtomicBool>);
-
-impl Drop for ClearOnDrop {
-    fn drop(&mut self) {
-        self.0.store(false, Ordering::Release);
-    }
-}
-
 #[derive(Debug)]
 struct Entry {
     id: String,
@@ -293,7 +244,7 @@ impl Registration {
         Ok(self.0.get()?.events.clone())
     }
 
-    /// Sets the health to [`Health::Draining`], and waits for `grace` so that clients stop sending calls. A
+    /// Sets the health to [`Draining`](recipe::Health::Draining), and waits for `grace` so that clients stop sending calls. A
     /// deregistration ends the wait.
     ///
     /// # Cancel safety
@@ -413,49 +364,5 @@ impl Pick {
             }
             Ok(())
         })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::sync::atomic::AtomicUsize;
-    use std::sync::mpsc;
-
-    use super::*;
-
-    #[derive(Debug)]
-    struct Hangs {
-        is_checking: AtomicUsize,
-        end: Lock<mpsc::Receiver<()>>,
-    }
-
-    impl HealthCheck for Hangs {
-        fn check(&self, _: Probe) {
-            self.is_checking.fetch_add(1, Ordering::SeqCst);
-            let _ = self.end.lock().recv();
-        }
-    }
-
-    #[tokio::test]
-    async fn a_hung_health_check_occupies_only_one_thread() {
-        let (end, ended) = mpsc::channel();
-        let check = Arc::new(Hangs { is_checking: AtomicUsize::new(0), end: Lock::new(ended) });
-        let is_checking = Arc::new(AtomicBool::new(false));
-        let first = tokio::spawn(run_check(check.clone(), is_checking.clone()));
-        while check.is_checking.load(Ordering::SeqCst) == 0 {
-            tokio::task::yield_now().await;
-        }
-        for _ in 0..3 {
-            let report = run_check(check.clone(), is_checking.clone()).await;
-            assert_eq!(report, Health::Down.because("earlier check has not returned"));
-        }
-        assert_eq!(check.is_checking.load(Ordering::SeqCst), 1);
-        drop(end);
-        assert_eq!(first.await.expect("no panic"), Health::Down.because("check ended without a result"));
-        while is_checking.load(Ordering::SeqCst) {
-            tokio::task::yield_now().await;
-        }
-        run_check(check.clone(), is_checking).await;
-        assert_eq!(check.is_checking.load(Ordering::SeqCst), 2, "the check runs again after it returns");
     }
 }

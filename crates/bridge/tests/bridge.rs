@@ -198,11 +198,11 @@ on_each! {
         let observer = client.observe("e/x".into()).await.expect("observes");
         assert!(matches!(next!(observer), LeaderEvent::Vacant { .. }));
         let election = a.election("e/x".into()).expect("no fork");
-        let leader = election.campaign(text("a"), None).await.expect("leads");
+        let leader = election.campaign(text("a"), None, None).await.expect("leads");
         let LeaderEvent::Elected(seen) = next!(observer) else { panic!("expected Elected") };
         assert_eq!((&seen.value[..], seen.token), (&b"a"[..], leader.token().expect("no fork").revision));
         let rival = b.election("e/x".into()).expect("no fork");
-        let late = rival.campaign(text("b"), Some(Duration::from_millis(50))).await.expect_err("a is leader");
+        let late = rival.campaign(text("b"), Some(Duration::from_millis(50)), None).await.expect_err("a is leader");
         assert_eq!(late.code, "DEADLINE_EXCEEDED");
         // The rival leaves in the background, and its key may not exist yet. Its put and delete take two revisions.
         eventually("the rival to leave the queue", async || {
@@ -218,7 +218,7 @@ on_each! {
         assert_eq!(leader.proclaim(text("a3")).await.expect_err("was resigned").code, "NOT_LEADER");
         assert_eq!(leader.lost().await, Ok(None));
         assert!(matches!(next!(observer), LeaderEvent::Vacant { .. }));
-        drop(rival.campaign(text("b"), None).await.expect("leads"));
+        drop(rival.campaign(text("b"), None, None).await.expect("leads"));
         assert!(matches!(next!(observer), LeaderEvent::Elected(seen) if seen.value == "b"));
         assert!(matches!(next!(observer), LeaderEvent::Vacant { .. }));
     }

@@ -1,11 +1,12 @@
 //! Jobs, shards, shared locks, views, counters, STM, barriers and queues.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use folkmoot_bridge::{self as bridge, AcquireOptions, Bytes, LockMode};
 
 use crate::client::NativeClient;
-use crate::completions::{Task, start, start_call};
+use crate::completions::{Callback, Task, start, start_call};
 use crate::error::Result;
 
 #[uniffi::export]
@@ -26,8 +27,16 @@ impl NativeClient {
         Ok(NativeClaims(self.0.consumer(name, options)?))
     }
 
-    pub fn candidate(&self, name: String, options: AcquireOptions) -> Result<NativeClaims> {
-        Ok(NativeClaims(self.0.candidate(name, options)?))
+    /// `check` is the id of a callback, which receives `Reply::CheckHealth`.
+    pub fn candidate(
+        &self,
+        name: String,
+        options: AcquireOptions,
+        check: Option<i64>,
+    ) -> Result<NativeClaims> {
+        let check = check.map(|id| Arc::new(Callback(id)) as _);
+        let event_loop = None;
+        Ok(NativeClaims(self.0.candidate(name, options, check, event_loop)?))
     }
 
     pub fn last_run(&self, call: i64, name: String) {

@@ -88,7 +88,8 @@ pub struct NativeElection(bridge::Election);
 #[uniffi::export]
 impl NativeElection {
     pub fn campaign(&self, call: i64, value: Bytes, timeout: Option<Duration>) {
-        start_call!(call, self.0 => campaign(value, timeout));
+        let event_loop = None;
+        start_call!(call, self.0 => campaign(value, timeout, event_loop));
     }
 
     pub fn leader(&self, call: i64) {

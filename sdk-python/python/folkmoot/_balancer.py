@@ -7,6 +7,7 @@ import inspect
 import logging
 from collections.abc import Callable
 from concurrent.futures import CancelledError, Future
+from contextlib import suppress
 from types import TracebackType
 from typing import Any
 
@@ -69,6 +70,19 @@ def prober(check: object, loop: asyncio.AbstractEventLoop | None) -> Callable[[n
         verdict.add_done_callback(done)
 
     return probe
+
+
+def pinger(loop: asyncio.AbstractEventLoop | None) -> Callable[[native.Probe], None] | None:
+    """Return the function with which a thread of the native part detects that the event loop is blocked."""
+    if loop is None:
+        return None
+
+    def ping(probe: native.Probe) -> None:
+        # A leadership can outlive the loop in which it was won.
+        with suppress(RuntimeError):
+            loop.call_soon_threadsafe(probe.answer, "UP", "")
+
+    return ping
 
 
 class Pick:

@@ -10,6 +10,7 @@ from typing import NoReturn, TypeVar
 from . import _convert as conv
 from . import _encode as enc
 from . import _tracing
+from ._balancer import pinger, prober
 from ._call import Call, run, same, settle
 from ._config import Config
 from ._crash import crash_reason
@@ -17,9 +18,17 @@ from ._encode import Text
 from ._errors import FolkmootError
 from ._ops import Keys
 from ._recipes import Message, Partition, Stm, Tick, View
-from ._registry import Registry
+from ._registry import HealthCheck, Registry
 from ._requests import AuthBase, ClientBase, acquire_options, receive_options
-from ._scope import Acquire, current_caller, for_each_claim, perform, until_done, wait_for_stops
+from ._scope import (
+    Acquire,
+    callback_loop,
+    current_caller,
+    for_each_claim,
+    perform,
+    until_done,
+    wait_for_stops,
+)
 from ._session import Leadership, LeaderWatch, LockGuard, Session
 from ._stream import Stream
 from ._txn import Txn
@@ -344,6 +353,7 @@ class Client(ClientBase):
         value: Text = b"",
         ttl: float | None = None,
         timeout: float | None = None,
+        health: HealthCheck | None = None,
     ) -> T:
         """Run ``work`` as the leader of an election, resign, and return its result.
 
@@ -354,10 +364,16 @@ class Client(ClientBase):
         :param value: published during the leadership; ``host:pid`` by default.
         :param ttl: seconds that the leadership survives without contact with the store, 15 by default.
         :param timeout: seconds after which a campaign raises ``DeadlineExceeded``.
+        :param health: a check that runs every five seconds during the leadership. After three failures in a
+            row, the leader resigns. It campaigns again once ``work`` has ended and the check has passed
+            twice. ``UP``, ``DEGRADED`` and ``STARTING`` pass.
         """
         options = acquire_options(enc.data(value, "value"), ttl, timeout)
         enc.function(work, "work")
-        return await until_done(self._native.candidate(enc.text(name, "name"), options), Leadership, work)
+
+        loop = callback_loop()
+        claims = self._native.candidate(enc.text(name, "name"), options, prober(health, loop), pinger(loop))
+        return await until_done(claims, Leadership, work)
 
     async def leader(self, name: str) -> Leader | None:
         """Return the leader of an election, or ``None``."""

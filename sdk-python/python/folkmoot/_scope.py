@@ -222,6 +222,8 @@ async def until_done(claims: native.Claims, kind: type[E], work: Callable[[E], A
         held = kind(await settle(claims.claim()))
         try:
             async with held:
+                # The leadership may have been won and given up while the event loop was blocked.
+                held.check()
                 try:
                     return await work(held)
                 except Exception:

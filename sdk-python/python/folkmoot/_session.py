@@ -9,10 +9,11 @@ from . import _convert as conv
 from . import _encode as enc
 from . import _native as native
 from . import _tracing
+from ._balancer import pinger
 from ._call import Call, run, same
 from ._encode import Text
 from ._errors import FolkmootError
-from ._scope import Acquire, Exclusive, SessionScope, current_caller
+from ._scope import Acquire, Exclusive, SessionScope, callback_loop, current_caller
 from ._stream import Stream
 from ._types import Contender, Leader, LeaderEvent, SessionState
 
@@ -125,7 +126,8 @@ class Election:
         seconds = enc.optional_seconds(timeout, "timeout")
 
         async def acquire() -> Leadership:
-            return Leadership(await run(Call(self._native.campaign(proposal, seconds), same)))
+            pending = self._native.campaign(proposal, seconds, pinger(callback_loop()))
+            return Leadership(await run(Call(pending, same)))
 
         return Acquire(acquire)
 

@@ -126,7 +126,7 @@ module Folkmoot
     # store. Any other exception is logged and raised. +timeout+ limits each campaign.
     def lead(name, value: "", ttl: nil, timeout: nil, &block)
       options = Raw::AcquireOptions.new(value: Arg.bytes(value, :value), **Arg.times(ttl:, timeout:))
-      claims = Calls.now { @handle.candidate(Arg.text(name, :name), options) }
+      claims = Calls.now { @handle.candidate(Arg.text(name, :name), options, nil) }
       Calls.until_done(block, Leadership) { Calls.await { claims.claim(_1) } }
     end
 

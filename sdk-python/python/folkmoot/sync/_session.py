@@ -10,11 +10,12 @@ from .. import _convert as conv
 from .. import _encode as enc
 from .. import _native as native
 from .. import _tracing
+from .._balancer import pinger
 from .._encode import Text
 from .._errors import FolkmootError
 from .._types import Contender, Leader, LeaderEvent, SessionState
 from ._call import Call, run, same
-from ._scope import Exclusive, SessionScope, current_caller
+from ._scope import Exclusive, SessionScope, callback_loop, current_caller
 from ._stream import Stream
 
 log = logging.getLogger("folkmoot")
@@ -126,7 +127,8 @@ class Election:
         seconds = enc.optional_seconds(timeout, "timeout")
 
         def acquire() -> Leadership:
-            return Leadership(run(Call(self._native.campaign(proposal, seconds), same)))
+            pending = self._native.campaign(proposal, seconds, pinger(callback_loop()))
+            return Leadership(run(Call(pending, same)))
 
         return acquire()
 

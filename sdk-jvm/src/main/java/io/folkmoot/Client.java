@@ -9,6 +9,7 @@ import io.folkmoot.internal.records.SessionOptions;
 import java.time.Duration;
 import java.util.List;
 import java.util.Optional;
+import java.util.concurrent.Callable;
 import java.util.concurrent.CompletableFuture;
 import org.jspecify.annotations.Nullable;
 
@@ -258,12 +259,24 @@ public final class Client implements AutoCloseable {
     }
 
     public <T, E extends Exception> T lead(String name, AcquireOptions options, Work<Leadership, T, E> work) throws E {
-        NativeClaims claims = candidate(name, options);
+        return lead(name, options, null, work);
+    }
+
+    /**
+     * Leads with a health check, which runs every 5 s during the leadership. After three failures in a row, the leader
+     * interrupts its work and resigns. It campaigns again once the work has ended and the check has passed twice.
+     *
+     * <p>{@code UP}, {@code DEGRADED} and {@code STARTING} pass. A check that throws or takes more than 3 s fails.
+     */
+    public <T, E extends Exception> T lead(
+            String name, AcquireOptions options, @Nullable Callable<? extends HealthReport> health,
+            Work<Leadership, T, E> work) throws E {
+        NativeClaims claims = candidate(name, options, health);
         return Held.untilDone(() -> Calls.await(Calls.<NativeHeld, Leadership>start(claims::claim, Leadership::new)), work);
     }
 
-    NativeClaims candidate(String name, AcquireOptions options) {
-        return Calls.get(() -> handle.candidate(name, options.toNative()));
+    NativeClaims candidate(String name, AcquireOptions options, @Nullable Callable<? extends HealthReport> health) {
+        return Calls.get(() -> handle.candidate(name, options.toNative(), HealthChecks.callback(health)));
     }
 
     /** Waits for one of {@code limit} permits, as {@link #lock} does. */

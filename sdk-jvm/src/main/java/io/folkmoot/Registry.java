@@ -3,10 +3,7 @@ package io.folkmoot;
 import io.folkmoot.internal.Records;
 import io.folkmoot.internal.calls.NativeRegistration;
 import io.folkmoot.internal.calls.NativeRegistry;
-import io.folkmoot.internal.calls.Probe;
-import java.lang.System.Logger.Level;
 import java.util.List;
-import java.util.concurrent.Callable;
 import java.util.concurrent.CompletableFuture;
 
 /** The services of one namespace. */
@@ -25,31 +22,11 @@ public final class Registry {
     public CompletableFuture<Registration> registerAsync(NewInstance instance) {
         var record = instance.toNative();
         var options = instance.options();
-        var check = instance.check;
         var grace = instance.grace;
-        Long callback = check == null ? null : Calls.callback((Probe probe) -> runCheck(check, probe));
+        Long callback = HealthChecks.callback(instance.check);
         return Calls.start(
                 call -> handle.register(call, record, options, callback),
                 (NativeRegistration registration) -> new Registration(registration, grace));
-    }
-
-    private static void runCheck(Callable<? extends HealthReport> check, Probe probe) {
-        try (probe) {
-            HealthReport report = resultOf(check);
-            probe.answer(Records.toNative(report.health()), report.reason());
-        }
-    }
-
-    private static HealthReport resultOf(Callable<? extends HealthReport> check) {
-        try {
-            HealthReport report = check.call();
-            // The copy fails here if a part of the result is null.
-            return report.health().because(report.reason());
-        } catch (Throwable error) {
-            Calls.LOG.log(Level.WARNING, "health check failed, counting it as down", error);
-            // Only the log gets the message, which can be secret.
-            return Health.DOWN.because("check threw " + error.getClass().getSimpleName());
-        }
     }
 
     /** Returns a registry whose {@code resolve}, {@code subscribe} and {@code balancer} find only such instances. */

@@ -7,6 +7,7 @@ import io.folkmoot.internal.calls.NativeClaims
 import io.folkmoot.internal.calls.NativeHeld
 import io.folkmoot.internal.records.LockMode
 import java.time.Duration
+import java.util.concurrent.Callable
 import java.util.concurrent.CompletableFuture
 
 internal fun semaphoreMode(limit: Int): LockMode = Client.permits(limit)
@@ -20,7 +21,8 @@ internal fun Client.openShards(name: String, count: Int, ttl: Duration?) = parti
 
 internal fun Client.openConsumer(name: String, options: ReceiveOptions) = consumer(name, options)
 
-internal fun Client.openCandidate(name: String, options: AcquireOptions) = candidate(name, options)
+internal fun Client.openCandidate(name: String, options: AcquireOptions, health: Callable<HealthReport>?) =
+    candidate(name, options, health)
 
 internal fun Client.openStm() = newStm()
 

@@ -12,6 +12,7 @@ import io.folkmoot.Get
 import io.folkmoot.GetResponse
 import io.folkmoot.HashKv
 import io.folkmoot.Header
+import io.folkmoot.HealthReport
 import io.folkmoot.JobOptions
 import io.folkmoot.JobRun
 import io.folkmoot.KeyValue
@@ -48,9 +49,11 @@ import io.folkmoot.openStm
 import io.folkmoot.partitionAsync
 import io.folkmoot.semaphoreMode
 import io.folkmoot.tickAsync
+import java.util.concurrent.Callable
 import kotlin.jvm.optionals.getOrNull
 import kotlin.time.Duration
 import kotlin.time.toJavaDuration
+import kotlinx.coroutines.runBlocking
 
 /**
  * A client of Folkmoot or etcd. It is thread-safe; create one, and share it.
@@ -205,12 +208,17 @@ public class Client(public val java: io.folkmoot.Client) : AutoCloseable {
      * Runs [block] as the leader of an election, resigns, and returns its result. If the leadership is lost, cancels the
      * block, and runs it again when this process is next elected. A block that throws during an outage of the store also
      * runs again. Any other exception is logged and thrown. [timeout] limits each campaign.
+     *
+     * [health] runs every 5 s during the leadership. After three failures in a row, the leader cancels the block and
+     * resigns. It campaigns again once the block has ended and the check has passed twice.
      */
     public suspend fun <T> lead(
         name: String, value: String = "", ttl: Duration? = null, timeout: Duration? = null,
-        block: suspend (Leadership) -> T,
+        health: (suspend () -> HealthReport)? = null, block: suspend (Leadership) -> T,
     ): T {
-        val claims = java.openCandidate(name, acquireOptions(timeout, ttl, value))
+        // Blocking is safe here, because each check runs on its own thread.
+        val blockingCheck = health?.let { check -> Callable { runBlocking { check() } } }
+        val claims = java.openCandidate(name, acquireOptions(timeout, ttl, value), blockingCheck)
         return untilDone({ Leadership(claims.leadershipAsync().await { it.resignAsync() }) }, block)
     }
 

@@ -3,6 +3,7 @@ package io.folkmoot.test;
 import io.folkmoot.*;
 import java.nio.file.Path;
 import java.util.Map;
+import java.util.concurrent.Callable;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.locks.LockSupport;
@@ -52,7 +53,8 @@ public final class JavaActor {
             case "mutex.lock" -> keep(save, mutex(a).lock()).token();
             case "client.lock" -> keep(save, lock(a)).token();
             case "client.with_lock" -> client.withLock(name, held -> a.flag("nested") ? client.lock(name) : work(a, held));
-            case "client.lead" -> client.lead(name, new AcquireOptions().value(a.text("value")), held -> work(a, held));
+            case "client.lead" ->
+                    client.lead(name, new AcquireOptions().value(a.text("value")), health(a), held -> work(a, held));
             case "client.keep_leading" -> client.lead(name, held -> keepWriting(a, held));
             case "mutex.try_lock" -> keep(save, mutex(a).tryLock()).token();
             case "mutex.unlock" -> Map.of("held", ((Guard) handle).unlock());
@@ -280,6 +282,11 @@ public final class JavaActor {
     }
 
     /** Puts a key, and returns when another client deletes it. */
+    private Callable<HealthReport> health(Args a) {
+        String key = a.text("down_while");
+        return key.isEmpty() ? null : () -> client.get(key).isPresent() ? Health.DOWN.because("stuck") : Health.UP;
+    }
+
     private Object work(Args a, Held held) {
         awaitChange(a.text("key"), client.put(a.text("key"), "").header().revision());
         return held.token();

@@ -1,6 +1,7 @@
 package io.folkmoot.test
 
 import io.folkmoot.Health
+import io.folkmoot.HealthReport
 import io.folkmoot.Keys
 import io.folkmoot.MissedTicks
 import io.folkmoot.OnConflict
@@ -74,7 +75,7 @@ object KotlinActor {
             "client.lock" -> keep(lock(a)).token
             "client.with_lock" ->
                 client.withLock(a.text("name")) { if (a.flag("nested")) client.lock(a.text("name")) else work(a, it) }
-            "client.lead" -> client.lead(a.text("name"), a.text("value")) { work(a, it) }
+            "client.lead" -> client.lead(a.text("name"), a.text("value"), health = health(a)) { work(a, it) }
             "mutex.try_lock" -> keep(mutex().tryLock()).token
             "mutex.unlock" -> mapOf("held" to a.handle<Guard>().unlock())
             "mutex.contenders" -> mutex().contenders()
@@ -235,6 +236,11 @@ object KotlinActor {
     }
 
     /** Puts a key, and returns when another client deletes it. */
+    private fun health(a: Args): (suspend () -> HealthReport)? {
+        val key = a.text("down_while").ifEmpty { return null }
+        return { if (client.get(key) == null) Health.UP else Health.DOWN.because("stuck") }
+    }
+
     private suspend fun work(a: Args, held: Held): Any {
         val revision = client.put(a.text("key"), "").header.revision
         client.watch(Keys.one(a.text("key"))) { fromRevision(revision + 1) }.first()
