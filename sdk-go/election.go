@@ -21,6 +21,8 @@ const (
 // A loss cancels the work's context with the cause [ErrNotLeader] or [ErrSessionLost]. Once the work has ended, Lead
 // campaigns again, so work can run again although it had finished. The same holds if the work fails during an outage of
 // the store, so it may return the error of each call. Any other error is logged, and ends the call.
+//
+// Work that hangs keeps the leadership, unless you pass [WithCheck].
 func (c *Client) Lead(
 	ctx context.Context, name string, work func(context.Context, *Leadership) error, options ...LockOption,
 ) error {
@@ -35,7 +37,7 @@ func (c *Client) Lead(
 
 	var backoff store.Backoff
 	for {
-		leader, err := c.acquire(untraced(ctx), q)
+		leader, err := c.campaign(untraced(ctx), q)
 		if err != nil {
 			c.logEnd(ctx, name, err)
 			return err
@@ -55,6 +57,19 @@ func (c *Client) Lead(
 			return err
 		}
 	}
+}
+
+// campaign waits for the leadership. A leader that has failed its health check first waits for that to pass.
+func (c *Client) campaign(ctx context.Context, q *queue) (*waiter, error) {
+	if q.health != nil && q.health.hasFailed {
+		recovering, cancel := q.limitWaitFor(ctx, "health check not passed")
+		defer cancel()
+		if err := q.health.awaitRecovery(recovering); err != nil {
+			return nil, err
+		}
+		c.store.Logger().Info("health check passes, campaigning again", "name", q.name)
+	}
+	return c.acquire(ctx, q)
 }
 
 // shouldCampaignAgain decides about a run that has ended with err, and logs that (E-8). It follows the resignation,
@@ -149,6 +164,10 @@ func newLeadership(leader *waiter) *Leadership {
 }
 
 func (l *Leadership) run(ctx context.Context, work func(context.Context, *Leadership) error) (failure, loss error) {
+	if health := l.leader.queue.health; health != nil {
+		workEnded := health.monitor(ctx, l.leader)
+		defer workEnded()
+	}
 	return l.leader.run(ctx, func(ctx context.Context) error {
 		err := work(ctx, l)
 		if err != nil && ctx.Err() == nil {

@@ -9,7 +9,8 @@ import (
 	"github.com/folkmoot/folkmoot/sdk-go/internal/store"
 )
 
-// LockOption configures a lock or leadership that has a session of its own: [WithTTL], or any [MutexOption].
+// LockOption configures a lock or leadership that has a session of its own: [WithTTL], any [MutexOption], or
+// [WithCheck] for a leadership.
 type LockOption interface {
 	applyToLock(*lockOptions)
 }
@@ -22,6 +23,7 @@ type lockOptions struct {
 	ttl         time.Duration
 	lockDelay   time.Duration
 	waitTimeout *time.Duration
+	health      *leaderHealth
 }
 
 func (o MutexOption) applyToLock(options *lockOptions) {
@@ -65,6 +67,12 @@ func newQueue[O LockOption](ctx context.Context, c *Client, name string, kind re
 	}
 	q.owner = cmp.Or(q.owner, processName())
 
+	if q.health != nil && kind != kindElection {
+		return nil, store.Invalid("a lock has no health check, use WithCheck only with Lead name=%q", name)
+	}
+	if q.health != nil && q.health.check == nil {
+		return nil, store.Invalid("health check is nil, pass a function name=%q", name)
+	}
 	if q.lockDelay < 0 {
 		return nil, store.Invalid("lock delay must not be negative lock_delay=%v", q.lockDelay)
 	}
@@ -76,12 +84,17 @@ func newQueue[O LockOption](ctx context.Context, c *Client, name string, kind re
 
 // limitWait applies WithWaitTimeout, and ends the wait while a client that closes can still delete its key (M-4).
 func (q *queue) limitWait(ctx context.Context) (context.Context, func()) {
+	return q.limitWaitFor(ctx, q.kind.noun()+" not acquired")
+}
+
+// limitWaitFor is like limitWait. failure begins the message of a timeout.
+func (q *queue) limitWaitFor(ctx context.Context, failure string) (context.Context, func()) {
 	ctx, finish := q.connection.UntilClose(ctx)
 	if q.waitTimeout == nil {
 		return ctx, finish
 	}
 
-	late := store.Errorf(store.DeadlineExceeded, "%s not acquired in time name=%q timeout=%v", q.kind.noun(), q.name, *q.waitTimeout)
+	late := store.Errorf(store.DeadlineExceeded, "%s in time name=%q timeout=%v", failure, q.name, *q.waitTimeout)
 	late.Cause = context.DeadlineExceeded
 	ctx, cancel := context.WithTimeoutCause(ctx, *q.waitTimeout, late)
 	return ctx, func() {

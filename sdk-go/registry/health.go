@@ -2,10 +2,9 @@ package registry
 
 import (
 	"slices"
-	"strings"
 	"time"
-	"unicode"
-	"unicode/utf8"
+
+	"github.com/folkmoot/folkmoot/sdk-go/internal/healthcheck"
 )
 
 // Health is the state of an instance. It decides whether balancers send calls to it.
@@ -20,8 +19,6 @@ const (
 	Down        Health = "DOWN"        // Not working.
 	Maintenance Health = "MAINTENANCE" // Taken out of service by an operator.
 )
-
-const reasonBytesMax = 120
 
 var healths = []Health{Starting, Up, Degraded, Draining, Down, Maintenance}
 
@@ -58,7 +55,7 @@ var shuttingDown = newReport(Draining, "shutting down", byProcess)
 
 // newReport enforces R-16. Every reason passes it, when it is written and when it is read.
 func newReport(health Health, reason string, by setter) report {
-	reason = oneLine(reason)
+	reason = healthcheck.OneLine(reason)
 	switch {
 	case health == Up:
 		reason = ""
@@ -83,27 +80,6 @@ func defaultReason(health Health, by setter) string {
 	default:
 		return "no reason given"
 	}
-}
-
-func oneLine(text string) string {
-	var line strings.Builder
-	for _, letter := range strings.TrimSpace(text) {
-		if disturbsLine(letter) {
-			letter = ' '
-		}
-		if line.Len()+utf8.RuneLen(letter) > reasonBytesMax {
-			break
-		}
-		line.WriteRune(letter)
-	}
-	return strings.TrimSpace(line.String())
-}
-
-// disturbsLine reports whether a character controls a terminal, ends a line, or changes the direction of the text.
-func disturbsLine(letter rune) bool {
-	isSeparatorOrOverride := '\u2028' <= letter && letter <= '\u202e'
-	isIsolate := '\u2066' <= letter && letter <= '\u2069'
-	return unicode.IsControl(letter) || isSeparatorOrOverride || isIsolate
 }
 
 // healthState decides between the three sources of an instance's health: its process, its check and an operator.

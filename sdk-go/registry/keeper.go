@@ -8,6 +8,7 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/folkmoot/folkmoot/sdk-go/internal/healthcheck"
 	"github.com/folkmoot/folkmoot/sdk-go/internal/store"
 )
 
@@ -278,13 +279,13 @@ func (k *keeper) runChecks(ctx context.Context) {
 		if result := k.checker.run(ctx); ctx.Err() == nil {
 			k.update(func(state *healthState) { k.checker.count(result, state) })
 		}
-		_ = store.Sleep(ctx, checkInterval)
+		_ = store.Sleep(ctx, healthcheck.Interval)
 	}
 
 	// Close waits for a check that respects its context, and does not hang on any other.
 	patience, cancel := context.WithTimeout(context.WithoutCancel(ctx), cancelledCheckWait)
 	defer cancel()
-	k.checker.awaitOpenCall(patience)
+	k.checker.runner.AwaitOpenCall(patience)
 }
 
 // deregister removes the record and the leases. cause is that of the registration's end.

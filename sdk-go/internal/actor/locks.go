@@ -142,7 +142,14 @@ func registerElections() {
 	}
 
 	operations["client.lead"] = func(ctx context.Context, c *call) (token any, err error) {
-		err = c.client.Lead(ctx, c.text("name"), visibleWork[*folkmoot.Leadership](c, &token), c.lockOptions()...)
+		options := c.lockOptions()
+		if key := c.text("down_while"); key != "" {
+			options = append(options, folkmoot.WithCheck(func(ctx context.Context) (bool, string) {
+				response, err := c.client.KV().Get(ctx, key)
+				return err == nil && response.Count == 0, "stuck"
+			}))
+		}
+		err = c.client.Lead(ctx, c.text("name"), visibleWork[*folkmoot.Leadership](c, &token), options...)
 		return token, err
 	}
 	operations["client.keep_leading"] = func(ctx context.Context, c *call) (any, error) {

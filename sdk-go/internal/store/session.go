@@ -448,16 +448,25 @@ func (s *Session) DoThroughRefusals(ctx context.Context, name string, op clientv
 	}
 }
 
+// GiveUp ends an open session as lost, and reports whether it was open. This is no outage. The caller revokes the lease.
+func (s *Session) GiveUp(message string) (wasOpen bool) {
+	return s.finish(StateLost, Errorf(SessionLost, "%s", message))
+}
+
 // Detach ends the session without revoking its lease.
 func (s *Session) Detach() { s.stop() }
 
 func (s *Session) stop() (wasOpen bool) {
+	return s.finish(StateClosed, Errorf(Closed, "the session is closed"))
+}
+
+func (s *Session) finish(state SessionState, cause error) (wasOpen bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.state.IsFinal() {
 		return false
 	}
-	s.end(StateClosed, Errorf(Closed, "the session is closed"))
+	s.end(state, cause)
 	return true
 }
 
