@@ -70,7 +70,7 @@ arguments:
     config.current: {handle: name!}
     client.lock: {name: text!, timeout: seconds, mode: lock_mode, limit: integer}
     client.with_lock: {name: text!, key: text!, nested: flag}
-    client.lead: {name: text!, value: text!, key: text!}
+    client.lead: {name: text!, value: text!, key: text!, down_while: text}
     client.keep_leading: {name: text!, key: text!}
     client.every:
       name: text!

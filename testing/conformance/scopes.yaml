@@ -29,3 +29,7 @@ go:
     config/a-wait-needs-a-reader: *publishing
     config/an-invalid-publication-is-rejected: *publishing
     config/two-writers-do-not-overwrite-each-other: *publishing
+ruby:
+  delegated: []
+  excluded:
+    election/an-unhealthy-leader-resigns: the SDK gets fixes only, and its leaders have no health check

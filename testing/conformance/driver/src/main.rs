@@ -178,6 +178,9 @@ async fn run(flags: &Flags) -> Result<bool, String> {
         if let Some(reason) = &reason {
             line["reason"] = json!(reason);
         }
+        if scope::select(&adapters, &scenario.id, None).is_err() {
+            line["out_of_scope"] = json!(true);
+        }
         lines.push((scenario.id.clone(), scenario.fails_at.clone(), line));
     }
     drop(playing);

@@ -12,6 +12,9 @@ pub struct ScenarioResult {
     pub id: String,
     pub result: String,
     pub reason: Option<String>,
+    /// Whether `scopes.yaml` excludes the scenario for all languages of the run.
+    #[serde(default)]
+    pub out_of_scope: bool,
 }
 
 /// Report of one conformance run.
@@ -34,6 +37,10 @@ impl Report {
 
     pub fn actors(&self) -> String {
         self.languages.join("+")
+    }
+
+    fn excludes(&self, id: &str) -> bool {
+        self.scenarios.iter().any(|line| line.id == id && line.out_of_scope)
     }
 
     fn with(&self, result: &str) -> BTreeSet<&str> {
@@ -66,6 +73,9 @@ pub fn compare(reports: &[Report], there: &BTreeMap<&str, bool>) -> Vec<String> 
         let Some(first) = on_it.next() else { continue };
         for other in on_it {
             for id in first.with("passed").symmetric_difference(&other.with("passed")) {
+                if first.excludes(id) || other.excludes(id) {
+                    continue;
+                }
                 let one = first.actors();
                 let two = other.actors();
                 wrong.push(format!("{store}: passed with only one of {one} and {two}: {id}"));
@@ -109,6 +119,7 @@ mod tests {
             id: (*id).into(),
             result: (*result).into(),
             reason: reason.map(Into::into),
+            out_of_scope: false,
         };
         Report {
             format: 1,
@@ -134,6 +145,14 @@ mod tests {
         assert_eq!(wrong, ["embedded: passed with only one of rust and python: a/b"]);
         let wrong = compare(&[rust], &there(&["rust", "node"]));
         assert_eq!(wrong, ["embedded: no report of node"]);
+    }
+
+    #[test]
+    fn a_language_need_not_pass_a_scenario_outside_its_scope() {
+        let rust = report("rust", &[("a/b", "passed", None)]);
+        let mut ruby = report("ruby", &[("a/b", "skipped", Some("fixes only"))]);
+        ruby.scenarios[0].out_of_scope = true;
+        assert_eq!(compare(&[rust, ruby], &there(&["rust"])), Vec::<String>::new());
     }
 
     #[test]

@@ -228,6 +228,13 @@ pub async fn run(actor: &Actor, op: &str, args: &Value, save: &Value) -> OpResul
             show::token(&client.with_lock(a.text("name"), |_| client.lock(a.text("name"))).await??.token())
         }
         "client.with_lock" => client.with_lock(a.text("name"), |token| work(&client, a, token)).await??,
+        "client.lead" if !a.text("down_while").is_empty() => {
+            let reader = client.clone();
+            let key = a.text("down_while").to_owned();
+            let check = move || down_while(reader.clone(), key.clone());
+            let work = |tenure: Tenure| work(&client, a, tenure.token());
+            client.lead_with_health(a.text("name"), a.acquire(), check, work).await?
+        }
         "client.lead" => {
             client.lead_with(a.text("name"), a.acquire(), |tenure| work(&client, a, tenure.token())).await?
         }
@@ -590,6 +597,14 @@ async fn work(client: &Client, a: Args<'_>, token: FencingToken) -> OpResult {
     let begun = client.put(a.text("key"), "").await?.header.revision;
     client.watch(a.keys()).from_revision(begun + 1).open().await?.next().await.transpose()?;
     Ok(show::token(&token))
+}
+
+/// A health check that fails while this key exists.
+async fn down_while(client: Client, key: String) -> reg::HealthReport {
+    match client.get(Get::new(key)).await {
+        Ok(found) if found.first().is_none() => reg::Health::Up.into(),
+        _ => reg::Health::Down.because("stuck"),
+    }
 }
 
 fn compare(a: Args) -> OpResult<Compare> {
