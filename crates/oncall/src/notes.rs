@@ -20,7 +20,7 @@ use folkmoot_client::rights::SHARED_PREFIX;
 use folkmoot_client::{CATALOG_PREFIX, Client, Delete, Error, KeyChange, KeyValue, Put, Result, Txn};
 use jiff::Timestamp;
 
-use crate::problem::{Problem, ProblemKind};
+use crate::problem::{Problem, ProblemKind, Severity};
 use crate::subject::{Subject, SubjectKind};
 
 /// The longest threshold of the kinds that count failures. A survey reads and holds that much history.
@@ -161,7 +161,15 @@ impl Notes {
     }
 
     fn dismissal(&self, problem: &Problem) -> Option<Note> {
-        self.get(Topic::Dismissed(problem.kind), &problem.subject.prefix()?)
+        let prefix = problem.subject.prefix()?;
+        let declared = self.get(Topic::Expected, &prefix).map_or(0, |note| note.revision);
+        let applicable = covering_kinds(problem).filter_map(|kind| {
+            let note = self.get(Topic::Dismissed(kind), &prefix)?;
+            // Only a known start shows that another symptom was part of this incident, and a new minimum begins one.
+            let is_same_incident = problem.since_ms.is_some() && note.revision > declared;
+            (kind == dismissed_kind(problem) || is_same_incident).then_some(note)
+        });
+        applicable.max_by_key(|note| note.revision)
     }
 
     /// Returns whether an operator has dismissed this occurrence of a problem.
@@ -171,8 +179,6 @@ impl Notes {
         let is_recent = now_ms.saturating_sub(dismissed_ms) < BLIND_DISMISSAL_MS;
 
         match problem.kind {
-            // Its start moves on with the window of the history.
-            kind if kind.is_flapping() => is_recent,
             ProblemKind::HostDown
             | ProblemKind::ServiceLost
             | ProblemKind::ServiceDown
@@ -197,6 +203,19 @@ impl Notes {
         let damaged = self.damaged.iter().map(|note| note.key.len() + note.prefix.len());
         prefixes.chain(damaged).map(|bytes| NOTE_BYTES + bytes).sum()
     }
+}
+
+/// Returns the kind under which the dismissal of a problem is stored. It has the problem's severity.
+fn dismissed_kind(problem: &Problem) -> ProblemKind {
+    match (problem.kind, problem.severity) {
+        (ProblemKind::ServiceFlapping, Severity::Critical) => ProblemKind::ServiceDown,
+        (kind, _) => kind,
+    }
+}
+
+/// Returns the kinds whose dismissal can hide a problem. That of a warning never hides an outage.
+fn covering_kinds(problem: &Problem) -> impl Iterator<Item = ProblemKind> {
+    problem.kind.symptoms().iter().copied().filter(move |kind| kind.severity() >= problem.severity)
 }
 
 /// Returns the service or the host whose keys have this prefix.
@@ -299,7 +318,7 @@ pub async fn expect(client: &Client, service: &Subject, minimum: Option<u32>) ->
 /// # Errors
 /// `InvalidArgument` for a problem of the store; `PermissionDenied` without the right to write the subject's notes.
 pub async fn dismiss(client: &Client, problem: &Problem) -> Result<()> {
-    let key = Topic::Dismissed(problem.kind).key(&prefix_of(&problem.subject)?);
+    let key = Topic::Dismissed(dismissed_kind(problem)).key(&prefix_of(&problem.subject)?);
     client.put(key, Timestamp::now().as_millisecond().to_string()).await.map(drop)
 }
 
@@ -308,8 +327,12 @@ pub async fn dismiss(client: &Client, problem: &Problem) -> Result<()> {
 /// # Errors
 /// As for [`dismiss`].
 pub async fn restore(client: &Client, problem: &Problem) -> Result<()> {
-    let key = Topic::Dismissed(problem.kind).key(&prefix_of(&problem.subject)?);
-    client.delete(key).await.map(drop)
+    let prefix = prefix_of(&problem.subject)?;
+    let mut deletions = Txn::new();
+    for kind in covering_kinds(problem) {
+        deletions = deletions.and_then(Delete::new(Topic::Dismissed(kind).key(&prefix)));
+    }
+    client.commit(deletions).await.map(drop)
 }
 
 /// Sets the threshold of a kind for one subject, or with `None` for all. The threshold `None` removes that note.
@@ -432,11 +455,28 @@ mod tests {
             (ProblemKind::ServiceDown, 20, Some(1100), 2000, false),
             (ProblemKind::ServiceDown, 0, None, 2000, true),
             (ProblemKind::ServiceDown, 0, None, later_ms, false),
-            (ProblemKind::ServiceFlapping, 20, Some(1100), 2000, true),
-            (ProblemKind::ServiceFlapping, 20, Some(1100), later_ms, false),
+            (ProblemKind::ServiceFlapping, 20, Some(1100), 2000, false),
+            (ProblemKind::ServiceFlapping, 9, Some(900), later_ms, true),
         ] {
             let problem = Problem::new(kind, Subject::service("n", "a"), revision, since_ms, "cause");
             assert_eq!(notes.is_dismissed(&problem, now_ms), wanted, "{problem:?} at {now_ms}");
+        }
+    }
+
+    #[test]
+    fn a_dismissal_covers_each_symptom_of_its_incident_that_is_no_worse() {
+        let problem = |kind: &ProblemKind| Problem::new(*kind, Subject::service("n", "a"), 5, Some(500), "");
+        let mut symptoms = Vec::from_iter(ProblemKind::ServiceLost.symptoms().iter().map(problem));
+        symptoms.push(Problem { severity: Severity::Critical, ..problem(&ProblemKind::ServiceFlapping) });
+
+        for dismissed in &symptoms {
+            let path = format!("services/n/a/.dismissed.{}", dismissed_kind(dismissed).name());
+            let notes = Notes::default().with(&path, "1000", 10);
+            for later in &symptoms {
+                assert_eq!(notes.is_dismissed(later, 2000), later.severity <= dismissed.severity);
+                let next_incident = Problem { revision: 11, since_ms: Some(1100), ..later.clone() };
+                assert!(!notes.is_dismissed(&next_incident, 2000));
+            }
         }
     }
 

@@ -12,6 +12,26 @@ const MINUTE: Duration = Duration::from_secs(60);
 /// Time in which a supervisor replaces a process, or a successor takes over.
 const GRACE: Duration = Duration::from_secs(10);
 
+/// How urgent a problem is. The alerts follow it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Severity {
+    /// It needs attention.
+    Warning,
+    /// The subject is not doing its work.
+    Critical,
+}
+
+impl Severity {
+    /// Returns the name in JSON and labels.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Warning => "warning",
+            Self::Critical => "critical",
+        }
+    }
+}
+
 /// A kind of problem. The order is that of the list: outages come first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -140,6 +160,30 @@ impl ProblemKind {
         }
     }
 
+    /// Returns the least severity of this kind. A flapping service is critical if it has no steady instance.
+    pub fn severity(self) -> Severity {
+        match self {
+            Self::HostDown
+            | Self::ServiceLost
+            | Self::ServiceDown
+            | Self::ElectionWithoutCandidate
+            | Self::ElectionFlapping
+            | Self::LeaderStalled
+            | Self::PartitionsUnowned => Severity::Critical,
+            _ => Severity::Warning,
+        }
+    }
+
+    /// Returns the kinds that replace each other during one incident, including this one.
+    pub(crate) fn symptoms(&self) -> &[Self] {
+        use ProblemKind::*;
+        const GROUPS: [&[ProblemKind]; 2] = [
+            &[ServiceLost, ServiceDown, ServiceBelowMinimum, ServiceFlapping],
+            &[ElectionWithoutCandidate, ElectionFlapping, LeaderStalled],
+        ];
+        GROUPS.into_iter().find(|group| group.contains(self)).unwrap_or(std::slice::from_ref(self))
+    }
+
     /// Returns whether an operator can set a threshold for this kind.
     pub fn has_threshold(self) -> bool {
         self.subject_kind().is_some()
@@ -248,6 +292,8 @@ impl ProblemKind {
 pub struct Problem {
     /// Its kind.
     pub kind: ProblemKind,
+    /// How urgent it is.
+    pub severity: Severity,
     /// The service, configuration or recipe that has it.
     pub subject: Subject,
     /// Start of the state, in milliseconds since 1970; `None` if the store has no time for it.
@@ -281,6 +327,7 @@ impl Problem {
     ) -> Self {
         Self {
             kind,
+            severity: kind.severity(),
             command: kind.command(&subject),
             subject,
             since_ms,
@@ -291,6 +338,11 @@ impl Problem {
             effects: Vec::new(),
             caused_by: None,
         }
+    }
+
+    /// Appends a sentence to the cause.
+    pub(crate) fn add_to_cause(&mut self, sentence: &str) {
+        self.cause = one_short_line(&format!("{} {sentence}", self.cause));
     }
 
     /// Replaces the command by one that lists `key`, which lies outside the keys of the subject.

@@ -99,6 +99,37 @@ def test_a_dismissal_holds_while_a_job_keeps_failing_and_ends_with_the_next_occu
     assert store.kinds() == {("job-failed", "sync")}
 
 
+@pytest.mark.parametrize(
+    ("kind", "command"),
+    [
+        ("service-flapping", ["registry", "register", "loop", "127.0.0.1:2", "--drain=10ms"]),
+        ("election-flapping", ["elect", "loop", "a", "--once"]),
+    ],
+)
+def test_a_crash_loop_keeps_its_start_and_its_dismissal_beyond_its_window(store, kind, command):
+    window_seconds = 4
+
+    def crash():
+        store.run(*command, "--", "false", fails=True)
+        return store.problems("--all")
+
+    store.run("problems", "threshold", kind, f"{window_seconds}s")
+    crash()
+    first_failure = store.revision()
+    [first] = until(crash)
+    assert (first["kind"], first["severity"]) == (kind, "critical")
+    assert first["revision"] <= first_failure
+    store.run("problems", "dismiss", "loop")
+
+    # By then, the search needs more than one slice of the history.
+    while time.time() < first["since_ms"] / 1000 + 3 * window_seconds:
+        [later] = until(crash)
+        assert (later["kind"], later["since_ms"], later["is_dismissed"]) == (kind, first["since_ms"], True)
+
+    store.run("problems", "restore", "loop")
+    assert not until(crash)[0]["is_dismissed"]
+
+
 def test_runs_that_deployments_interrupt_are_no_problem(store):
     for number in range(3):
         script = f"touch run-{number}; exec {' '.join(FOREVER)}"

@@ -67,9 +67,9 @@ fn an_election_is_listed_from_the_crash_of_its_leader_until_a_candidate_returns(
 fn a_leader_whose_command_fails_is_lost_and_three_of_them_flap() {
     let server = Server::start();
     output(&server, "problems threshold election-without-candidate 0s");
-    for _ in 0..3 {
+    for kind in ["election-without-candidate", "election-without-candidate", "election-flapping"] {
         server.run(["elect", "report", "a", "--once", "--", "sh", "-c", "exit 7"]);
-        assert_eq!(listed(&server, "problems"), ["election-without-candidate report"]);
+        assert_eq!(listed(&server, "problems"), [format!("{kind} report")]);
     }
     assert!(output(&server, "events").contains("failed: exit code 7"));
 

@@ -1,7 +1,7 @@
 //! The problems of the applications, as `folkmoot-oncall` finds them, and their dismissal.
 
 use folkmoot_client::CATALOG_PREFIX;
-use folkmoot_oncall::problems::{Problem, ProblemKind, Survey};
+use folkmoot_oncall::problems::{Problem, ProblemKind, Severity, Survey};
 use folkmoot_oncall::{Scope, Subject, notes};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -60,6 +60,7 @@ pub async fn list(caller: &Caller, List { prefix, without_services, readable }: 
 pub struct Change {
     action: Action,
     kind: String,
+    severity: Option<Severity>,
     subject: Subject,
     revision: i64,
 }
@@ -72,11 +73,13 @@ enum Action {
 }
 
 /// Dismisses or restores a problem that the user has seen.
-pub async fn change(caller: &Caller, Change { action, kind, subject, revision }: Change) -> Result<()> {
+pub async fn change(caller: &Caller, change: Change) -> Result<()> {
+    let Change { action, kind, severity, subject, revision } = change;
     let kind = ProblemKind::from_name(&kind);
     let kind = kind.ok_or_else(|| Error::invalid("unknown kind of problem, reload the page"))?;
-    // The key of the note depends only on the kind and the subject, so the start and the cause stay empty.
-    let problem = Problem::new(kind, subject, revision, None, "");
+    let severity = severity.unwrap_or(kind.severity());
+    // The key of the note depends on neither the start nor the cause, so they stay empty.
+    let problem = Problem { severity, ..Problem::new(kind, subject, revision, None, "") };
 
     let store = caller.store()?;
     match action {

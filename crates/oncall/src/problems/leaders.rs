@@ -3,16 +3,15 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use folkmoot_client::{CATALOG_PREFIX, ChangeCursor, KeyChange, Result};
+use folkmoot_client::{CATALOG_PREFIX, ChangeCursor, KeyChange, Keys, Result};
 
+use super::incidents::{Change, FLAPS_MIN, Incidents, Point, Symptom, Trace, is_looping};
 use super::{Problem, ProblemKind, Round, millis};
 use crate::ending::{self, LEADER_REASON_BYTES_MAX};
 use crate::notes::{FLAPPING_THRESHOLD_MAX, Notes};
 use crate::subject::{Subject, SubjectKind};
 
 const KIND: ProblemKind = ProblemKind::ElectionFlapping;
-/// Number of failures within the threshold that is a problem.
-const FAILURES_MIN: usize = 3;
 /// Most elections with recent failures.
 const ELECTIONS_MAX: usize = 1024;
 /// Memory of the failures of one election, without its name.
@@ -29,6 +28,7 @@ pub(super) struct Leaders {
     failures: BTreeMap<String, VecDeque<Failure>>,
     /// Time of the newest failure that was dropped for lack of room.
     dropped_ms: Option<i64>,
+    incidents: Incidents,
 }
 
 struct Failure {
@@ -38,7 +38,7 @@ struct Failure {
 }
 
 impl Leaders {
-    /// Adds the elections that flap, unless `found` has another problem of them.
+    /// Adds the elections that flap, and dates all in `found` by their first failure. Each keeps one problem.
     pub async fn survey(&mut self, round: &Round<'_>, found: &mut Vec<Problem>) -> Result<()> {
         let window = round.notes.longest_threshold(KIND).min(FLAPPING_THRESHOLD_MAX);
         // A longer window needs failures that were already dropped, so the history is read again.
@@ -68,14 +68,30 @@ impl Leaders {
             found.push(Problem::unchecked(cause));
         }
 
-        let mut flapping = self.judge(round.notes, round.now_ms);
-        flapping.retain(|problem| found.iter().all(|other| other.subject != problem.subject));
-        found.append(&mut flapping);
-        Ok(())
+        let last_failure = |subject: &Subject| self.failures.get(&subject.name)?.back();
+        for flapping in self.judge(round.notes, round.now_ms) {
+            let failed_ms = last_failure(&flapping.subject).and_then(|failure| failure.time_ms);
+            match found.iter_mut().find(|other| other.subject == flapping.subject) {
+                Some(other) if is_looping(failed_ms, round.now_ms) => *other = flapping,
+                Some(_) => {}
+                None => found.push(flapping),
+            }
+        }
+
+        let trace_of = |problem: &Problem| {
+            let subject = &problem.subject;
+            let failed =
+                last_failure(subject).and_then(|failure| Point::new(failure.revision, failure.time_ms));
+            let symptom = if problem.kind == KIND { Symptom::AllFlap } else { Symptom::Vacancy };
+            let trace = Trace::new(problem, failed, symptom, round.notes.threshold(subject, KIND))?;
+            Some((trace, Keys::one(format!("{CATALOG_PREFIX}{}election", subject.prefix()?))))
+        };
+        self.incidents.date(round, found, trace_of, incident_change).await
     }
 
     pub fn bytes_held(&self) -> usize {
-        self.failures.keys().map(|name| ELECTION_BYTES + name.len()).sum()
+        let failures: usize = self.failures.keys().map(|name| ELECTION_BYTES + name.len()).sum();
+        failures + self.incidents.bytes_held()
     }
 
     /// Reads the changes up to the round. After a cancellation, the next call continues.
@@ -107,25 +123,20 @@ impl Leaders {
 
     /// Records a change of an election's record, if it is a new failure.
     fn add(&mut self, name: String, change: &KeyChange) {
-        // A leader may repeat its put, and its lease may expire afterwards. That is the same failure.
-        if ending::failure_of_leader(change.previous.as_deref()).is_some() {
-            return;
-        }
-        let expiry = change.stamp.is_expiry.then(|| "its lease expired".to_owned());
-        let Some(reason) = ending::failure_of_leader(change.value.as_deref()).or(expiry) else { return };
+        let Some(reason) = new_failure(change) else { return };
 
         if self.failures.len() >= ELECTIONS_MAX && !self.failures.contains_key(&name) {
             self.dropped_ms = change.stamp.time_ms;
             return;
         }
         let failures = self.failures.entry(name).or_default();
-        if failures.len() == FAILURES_MIN {
+        if failures.len() == FLAPS_MIN {
             failures.pop_front();
         }
         failures.push_back(Failure { revision: change.revision, time_ms: change.stamp.time_ms, reason });
     }
 
-    /// Returns the elections whose last [`FAILURES_MIN`] failures all lie within their threshold.
+    /// Returns the elections whose last [`FLAPS_MIN`] failures all lie within their threshold.
     fn judge(&self, notes: &Notes, now_ms: i64) -> Vec<Problem> {
         let mut found = Vec::new();
         for (name, failures) in &self.failures {
@@ -133,9 +144,9 @@ impl Leaders {
             let subject = Subject::new(SubjectKind::Election, name);
             let begins_ms = now_ms.saturating_sub(millis(notes.threshold(&subject, KIND)));
 
-            if failures.len() == FAILURES_MIN && first.time_ms > Some(begins_ms) {
+            if failures.len() == FLAPS_MIN && first.time_ms > Some(begins_ms) {
                 let cause = format!(
-                    "Leaders have failed at least {FAILURES_MIN} times. Most recently: {}.",
+                    "Leaders have failed at least {FLAPS_MIN} times. Most recently: {}.",
                     last.reason
                 );
                 found.push(Problem::new(KIND, subject, first.revision, first.time_ms, cause));
@@ -143,6 +154,23 @@ impl Leaders {
         }
         found
     }
+}
+
+/// Returns the reason, if the change of an election's record is a new failure.
+fn new_failure(change: &KeyChange) -> Option<String> {
+    // A leader may repeat its put, and its lease may expire afterwards. That is the same failure.
+    if ending::failure_of_leader(change.previous.as_deref()).is_some() {
+        return None;
+    }
+    let expiry = change.stamp.is_expiry.then(|| "its lease expired".to_owned());
+    ending::failure_of_leader(change.value.as_deref()).or(expiry)
+}
+
+fn incident_change(change: &KeyChange) -> Option<Change> {
+    new_failure(change)?;
+    let at = Point::new(change.revision, change.stamp.time_ms)?;
+    // Only a new leader can fail again, so each failure follows a recovery.
+    Some(Change { at, host: 0, failing_since_ms: Some(at.time_ms), is_recovery: true, was_well: true })
 }
 
 #[cfg(test)]

@@ -21,6 +21,7 @@ use crate::subject::Subject;
 
 mod elections;
 mod horizon;
+mod incidents;
 mod index;
 mod jobs;
 mod leaders;
@@ -31,7 +32,7 @@ mod services;
 mod shards;
 mod tracked;
 
-pub use crate::problem::{Problem, ProblemKind};
+pub use crate::problem::{Problem, ProblemKind, Severity};
 pub use queues::QueueDepth;
 pub use services::Services;
 

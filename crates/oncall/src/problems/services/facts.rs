@@ -1,11 +1,13 @@
 //! The facts about one service: its instances, its last departure, and its recent changes. No I/O.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 
 use folkmoot_client::KeyChange;
 use folkmoot_client::recipes::registry::{Health, HealthCounts, Instance};
 
 use crate::ending::{self, Ending};
+use crate::problems::incidents::{Change, Point};
 
 /// Most recent changes of one service. Older ones are forgotten.
 const STEPS_MAX: usize = 1024;
@@ -275,6 +277,30 @@ impl Service {
         let texts = instances.chain(damaged).chain(steps).chain(departure);
         SERVICE_BYTES + texts.map(|bytes| ENTRY_BYTES + bytes).sum::<usize>()
     }
+}
+
+/// Returns what the change of an instance means for an incident.
+pub(super) fn incident_change(change: &KeyChange) -> Option<Change> {
+    let at = Point::new(change.revision, change.stamp.time_ms)?;
+    let former = ending::instance_before(change);
+    let current = ending::instance_after(change);
+    let before = former.as_ref().map(State::of);
+    let after = current.as_ref().map(State::of);
+    if before == after {
+        return None;
+    }
+
+    let is_deletion = change.value.is_none();
+    let is_crash = is_deletion && ending::of_instance(change) != Ending::Orderly;
+    let down = former.as_ref().filter(|instance| instance.health == Health::Down && instance.since_ms > 0);
+    let since_ms = down.map_or(at.time_ms, |instance| instance.since_ms.min(at.time_ms));
+    Some(Change {
+        at,
+        host: BuildHasherDefault::<DefaultHasher>::default().hash_one(current.or(former)?.host),
+        failing_since_ms: (is_crash || after == Some(State::Down)).then_some(since_ms),
+        is_recovery: before.is_none() || after == Some(State::Healthy),
+        was_well: before == Some(State::Healthy) || (is_deletion && !is_crash),
+    })
 }
 
 fn is_creation(change: &KeyChange) -> bool {

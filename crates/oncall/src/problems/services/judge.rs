@@ -10,13 +10,12 @@ use folkmoot_client::recipes::registry::KEEP_EXPIRED_MAX;
 use super::facts::{Departure, Moment, Service, State, Step, describe, with_reason};
 use crate::ending::Ending;
 use crate::notes::Notes;
-use crate::problems::{Problem, ProblemKind, has_lasted, is_remembered, millis};
+use crate::problems::incidents::{FLAPS_MIN, Point, Symptom, Trace, is_looping};
+use crate::problems::{Problem, ProblemKind, Severity, has_lasted, is_remembered, millis};
 use crate::subject::Subject;
 
 /// A threshold is this many times as long while instances are being replaced, and none has failed.
 const REPLACEMENT_FACTOR: u32 = 6;
-/// Least number of failures, with a recovery between each two, that counts as flapping.
-const FLAPS_MIN: usize = 3;
 
 /// A service, with all that its verdict depends on.
 pub(super) struct Case<'a> {
@@ -73,8 +72,36 @@ impl<'a> Flaps<'a> {
 impl Case<'_> {
     pub fn judge(&self) -> impl Iterator<Item = Problem> + use<> {
         let outage = self.outage().map(|problem| self.with_token_advice(problem));
-        let trouble = outage.or_else(|| self.flapping());
+        let is_restarting = self.last_failure().is_some_and(|at| is_looping(at.time_ms, self.now_ms));
+        let trouble = match (outage, self.flapping()) {
+            // Each turn of a crash loop passes through the other states.
+            (Some(outage), Some(mut flapping)) if is_restarting => {
+                flapping.severity = flapping.severity.max(outage.severity);
+                if outage.kind != ProblemKind::ServiceLost {
+                    flapping.add_to_cause(&outage.cause);
+                }
+                Some(flapping)
+            }
+            (outage, flapping) => outage.or(flapping),
+        };
         trouble.into_iter().chain(self.damaged_records())
+    }
+
+    /// Begins the search for the first failure behind a problem of this service.
+    pub fn trace(&self, problem: &Problem) -> Option<Trace> {
+        let symptom = match problem.kind {
+            ProblemKind::ServiceLost | ProblemKind::ServiceDown | ProblemKind::ServiceBelowMinimum => {
+                Symptom::Outage
+            }
+            ProblemKind::ServiceFlapping => self.flaps()?.0,
+            _ => return None,
+        };
+        let last_failure = self.last_failure().and_then(|at| Point::new(at.revision, at.time_ms));
+        Trace::new(problem, last_failure, symptom, self.threshold(ProblemKind::ServiceFlapping))
+    }
+
+    fn last_failure(&self) -> Option<Moment> {
+        self.service.steps.iter().rfind(|step| step.failure.is_some()).map(|step| step.at)
     }
 
     fn with_token_advice(&self, outage: Problem) -> Problem {
@@ -237,8 +264,8 @@ impl Case<'_> {
         states.into_iter().filter_map(account).collect()
     }
 
-    /// Returns the problem of repeated failures within the threshold, on one host or across the service.
-    fn flapping(&self) -> Option<Problem> {
+    /// Returns the repeated failures within the threshold, on one host or across the service.
+    fn flaps(&self) -> Option<(Symptom, Vec<&Step>)> {
         let kind = ProblemKind::ServiceFlapping;
         let begins_ms = self.now_ms.saturating_sub(millis(self.threshold(kind)));
         let recent = self.service.steps.iter().filter(|step| step.at.time_ms > Some(begins_ms));
@@ -252,15 +279,56 @@ impl Case<'_> {
 
         // Among many instances, failures on different hosts are routine.
         let concerns_all = of_service.failures.len() >= self.service.instances();
-        let groups = by_host.into_values().chain(concerns_all.then_some(of_service));
-        let worst = groups.map(|flaps| flaps.failures).max_by_key(Vec::len)?;
-        if worst.len() < FLAPS_MIN {
-            return None;
+        let of_all = concerns_all.then_some((Symptom::AllFlap, of_service.failures));
+        let of_hosts = by_host.into_values().map(|flaps| (Symptom::HostFlaps, flaps.failures));
+        // The last of equals wins, so a loop on one host is not mixed up with the failures of others.
+        let worst = of_all.into_iter().chain(of_hosts).max_by_key(|(_, failures)| failures.len());
+        worst.filter(|(_, failures)| failures.len() >= FLAPS_MIN)
+    }
+
+    fn flapping(&self) -> Option<Problem> {
+        let (_, failures) = self.flaps()?;
+        let start = failures.first()?.at;
+        let last = failures.last()?.failure.as_deref()?;
+        let (severity, fact) = if self.has_steady_instance(start) {
+            (Severity::Warning, "Some instances keep failing")
+        } else {
+            (Severity::Critical, "Instances keep failing, and none stays healthy")
+        };
+
+        let cause = format!("{fact}. Most recently, {last}.");
+        Some(Problem { severity, ..self.problem(ProblemKind::ServiceFlapping, start, cause) })
+    }
+
+    /// Returns whether the failures since `start` have spared a healthy instance.
+    fn has_steady_instance(&self, start: Moment) -> bool {
+        /// The healthy instances that a host has gained since a step, and the most since one of its failures.
+        #[derive(Default)]
+        struct Gain {
+            since_step: isize,
+            since_failure: isize,
         }
 
-        let last = worst.last()?.failure.as_deref()?;
-        let cause = format!("Instances have failed {} times. Most recently, {last}.", worst.len());
-        Some(self.problem(kind, worst.first()?.at, cause))
+        let healthy = self.service.count(State::Healthy) as isize;
+        let mut healthy_then = healthy;
+        let mut gains = BTreeMap::<&str, Gain>::new();
+        for step in self.service.steps.iter().rev().take_while(|step| step.at.revision >= start.revision) {
+            let gain = gains.entry(&step.host).or_default();
+            if step.failure.is_some() {
+                if healthy_then <= 0 {
+                    return false;
+                }
+                gain.since_failure = gain.since_failure.max(gain.since_step);
+            }
+
+            let count = |state| isize::from(state == Some(State::Healthy));
+            let added = count(step.after) - count(step.before);
+            gain.since_step += added;
+            healthy_then -= added;
+        }
+
+        // Replicas that crash in turn always leave one that has just started.
+        healthy > gains.values().map(|gain| gain.since_failure).sum::<isize>()
     }
 
     fn damaged_records(&self) -> Option<Problem> {

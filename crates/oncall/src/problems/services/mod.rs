@@ -7,10 +7,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use folkmoot_client::Result;
 use folkmoot_client::recipes::registry::HealthCounts;
+use folkmoot_client::{Keys, Result};
 use tokio::time::Instant;
 
+use super::incidents::Incidents;
 use super::tracked::time_of;
 use super::{Problem, ProblemKind, Round, millis};
 use crate::notes::{FLAPPING_THRESHOLD_MAX, Notes};
@@ -50,6 +51,7 @@ pub struct Services {
     updated_at: Option<Instant>,
     /// The times of the declarations that have never been met, by revision.
     declaration_times: BTreeMap<i64, Option<i64>>,
+    incidents: Incidents,
 }
 
 impl std::fmt::Debug for Services {
@@ -134,6 +136,14 @@ impl Services {
             ));
         }
 
+        let trace_of = |problem: &Problem| {
+            let subject = &problem.subject;
+            let service = registry.services.get(subject)?;
+            let minimum = expected.get(subject).copied().unwrap_or(0);
+            let case = Case { subject, service, minimum, notes: round.notes, now_ms: round.now_ms };
+            Some((case.trace(problem)?, Keys::prefix(subject.prefix()?)))
+        };
+        self.incidents.date(round, found, trace_of, facts::incident_change).await?;
         self.date_by_declarations(round, found).await
     }
 
@@ -161,7 +171,7 @@ impl Services {
     }
 
     pub(super) fn bytes_held(&self) -> usize {
-        self.registry.as_ref().map_or(0, Registry::bytes_held)
+        self.registry.as_ref().map_or(0, Registry::bytes_held) + self.incidents.bytes_held()
     }
 }
 

@@ -7,13 +7,13 @@ use folkmoot_client::{KeyChange, Stamp};
 use proptest::prelude::*;
 use serde_json::json;
 
-use super::facts::Service;
+use super::facts::{Service, incident_change};
 use super::judge::Case;
 use super::parse_key;
 use crate::ending;
 use crate::notes::Notes;
 use crate::problems::ProblemKind::{self, *};
-use crate::problems::{Problem, millis};
+use crate::problems::{Problem, Severity, millis};
 use crate::subject::Subject;
 
 const START_MS: i64 = 1_800_000_000_000;
@@ -108,6 +108,30 @@ impl Story {
 
     fn problems(&self) -> Vec<Problem> {
         self.judge(&self.followed)
+    }
+
+    /// Returns the problem with the start that a new search in the history finds.
+    fn incident(&self) -> Option<Problem> {
+        let mut problem = self.problems().pop()?;
+        let case = Case {
+            subject: &problem.subject,
+            service: &self.followed,
+            minimum: self.minimum,
+            notes: &Notes::default(),
+            now_ms: self.now_ms(),
+        };
+        let mut trace = case.trace(&problem)?;
+        for change in self.history.iter().rev().filter_map(incident_change) {
+            if change.at.revision <= trace.origin.revision && change.at.time_ms > trace.reach_ms() {
+                trace.prepend(&change);
+            }
+        }
+        trace.date(&mut problem);
+        Some(problem)
+    }
+
+    fn incident_start_ms(&self) -> Option<i64> {
+        self.incident()?.since_ms
     }
 
     fn kinds(&self) -> Vec<ProblemKind> {
@@ -297,6 +321,90 @@ fn instances_that_are_up_take_no_memory() {
     }
     assert_eq!(story.fresh().instances(), 2000);
     assert_eq!(story.fresh().bytes_held(), Service::default().bytes_held());
+}
+
+#[test]
+fn an_outage_keeps_its_start_until_an_instance_is_healthy() {
+    let mut story = Story::default();
+    story.set("a", "UP").set("a", "DOWN").skip(3600);
+    assert_eq!(story.crash("a").skip(30).incident_start_ms(), Some(START_MS));
+    assert_eq!(story.set("b", "STARTING").skip(3600).incident_start_ms(), Some(START_MS));
+
+    let crashed_ms = story.set("b", "UP").skip(5).crash("b").now_ms();
+    assert_eq!(story.skip(30).incident_start_ms(), Some(crashed_ms));
+}
+
+#[test]
+fn the_clock_of_an_instance_does_not_move_the_start() {
+    let record = json!({ "Addr": "a:80", "Metadata": { "health": "DOWN", "since_ms": START_MS - 89 } });
+    let mut short = Story::declared(2);
+    short.set("b", "UP");
+
+    for mut story in [Story::default(), short] {
+        story.set("a", "UP").change("a", Some(record.to_string().into()), false);
+        assert_eq!(story.skip(10).incident_start_ms(), Some(START_MS));
+        assert_eq!(story.skip(3600).incident_start_ms(), Some(START_MS));
+    }
+}
+
+#[test]
+fn a_crash_loop_keeps_its_start_under_the_backoff_of_kubernetes() {
+    let mut story = Story::default();
+    story.set("a", "UP").crash("a").set("a", "UP").crash("a");
+    for seconds in [10, 20, 40, 80, 160, 300, 300, 300, DAY_SECONDS] {
+        story.set("a", "UP").skip(2).crash("a").skip(seconds);
+        assert_eq!(story.incident_start_ms(), Some(START_MS), "{seconds}");
+    }
+}
+
+#[test]
+fn replicas_that_crash_in_turn_are_critical() {
+    let mut story = Story::default();
+    story.set("a", "UP").set("b", "UP");
+    for id in ["a", "b", "a"] {
+        story.crash(id).skip(1).set(id, "UP").skip(1);
+    }
+    assert_eq!(story.problems()[0].severity, Severity::Critical);
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(32))]
+
+    #[test]
+    fn a_crash_loop_has_one_kind_one_severity_and_one_start(
+        minimum in 0..3_usize,
+        has_steady_instance in any::<bool>(),
+        changes_host in any::<bool>(),
+        turns in prop::collection::vec((any::<[bool; 2]>(), 1..30_i64, 1..30_i64), 4..40),
+    ) {
+        let mut story = Story::declared(minimum);
+        if has_steady_instance {
+            story.set("_", "UP");
+        }
+        // An earlier loop is another incident.
+        for _ in 0..3 {
+            story.set("A", "UP").crash("A");
+        }
+        story.set("A", "UP").skip(600).stop("A");
+
+        let severity = if has_steady_instance { Severity::Warning } else { Severity::Critical };
+        let wanted = Some((ServiceFlapping, severity, Some(story.now_ms() + turns[0].1 * 1000)));
+        let shown = |story: &Story| story.incident().map(|found| (found.kind, found.severity, found.since_ms));
+        for (turn, ([gets_healthy, is_killed], run_seconds, pause_seconds)) in (0_u8..).zip(turns) {
+            let host = if changes_host { char::from(b'A' + turn % 26) } else { 'A' };
+            let id = &format!("{host}{turn}");
+            story.set(id, if gets_healthy { "UP" } else { "STARTING" }).skip(run_seconds);
+            if turn >= 3 {
+                prop_assert_eq!(shown(&story), wanted);
+            }
+
+            if is_killed { story.crash(id) } else { story.set(id, "DOWN").stop(id) };
+            story.skip(pause_seconds);
+            if turn >= 2 {
+                prop_assert_eq!(shown(&story), wanted);
+            }
+        }
+    }
 }
 
 proptest! {
