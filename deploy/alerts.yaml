@@ -1,5 +1,6 @@
 # Alerts for Prometheus. They expect that the members are scraped under the job name "folkmoot".
 # Each alert is explained in docs/alerts.md, under its name.
+# `last_over_time` keeps an alert's `for` running while its member restarts.
 groups:
   - name: folkmoot
     rules:
@@ -12,6 +13,15 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} cannot be scraped'
           runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/alerts.md#folkmootmemberdown
+      - alert: FolkmootMemberRestarts
+        expr: >-
+          changes(process_start_time_seconds{job="folkmoot"}[15m]) >= 4
+        for: 0m
+        labels:
+          severity: critical
+        annotations:
+          summary: '{{ $labels.instance }} has restarted {{ $value }} times within 15 minutes'
+          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/alerts.md#folkmootmemberrestarts
       - alert: FolkmootNoQuorum
         expr: >-
           2 * sum by (job) (up{job="folkmoot"}) <= count by (job) (up{job="folkmoot"})
@@ -41,7 +51,7 @@ groups:
           runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/alerts.md#folkmootstatecorrupt
       - alert: FolkmootSpaceAlarm
         expr: >-
-          etcd_debugging_server_alarms{job="folkmoot",alarm_type="NOSPACE"} > 0 or folkmoot_space_exhausted{job="folkmoot"} > 0
+          last_over_time(etcd_debugging_server_alarms{job="folkmoot",alarm_type="NOSPACE"}[2m]) > 0 or last_over_time(folkmoot_space_exhausted{job="folkmoot"}[2m]) > 0
         for: 0m
         labels:
           severity: critical
@@ -59,7 +69,7 @@ groups:
           runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/alerts.md#folkmootdiskfull
       - alert: FolkmootDiskNearlyFull
         expr: >-
-          folkmoot_disk_free_bytes{job="folkmoot"} < 2 * folkmoot_disk_reserved_bytes{job="folkmoot"}
+          last_over_time(folkmoot_disk_free_bytes{job="folkmoot"}[2m]) < 2 * last_over_time(folkmoot_disk_reserved_bytes{job="folkmoot"}[2m])
         for: 5m
         labels:
           severity: warning
@@ -68,7 +78,7 @@ groups:
           runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/alerts.md#folkmootdisknearlyfull
       - alert: FolkmootQuotaNearlyUsed
         expr: >-
-          etcd_mvcc_db_total_size_in_bytes{job="folkmoot"} / (etcd_server_quota_backend_bytes{job="folkmoot"} > 0) > 0.8
+          last_over_time(etcd_mvcc_db_total_size_in_bytes{job="folkmoot"}[2m]) / (last_over_time(etcd_server_quota_backend_bytes{job="folkmoot"}[2m]) > 0) > 0.8
         for: 10m
         labels:
           severity: warning
@@ -86,7 +96,7 @@ groups:
           runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/alerts.md#folkmootdatabasegrows
       - alert: FolkmootFragmentation
         expr: >-
-          etcd_mvcc_db_total_size_in_use_in_bytes{job="folkmoot"} / etcd_mvcc_db_total_size_in_bytes{job="folkmoot"} < 0.5 and etcd_mvcc_db_total_size_in_bytes{job="folkmoot"} > 500e6
+          last_over_time(etcd_mvcc_db_total_size_in_use_in_bytes{job="folkmoot"}[2m]) / last_over_time(etcd_mvcc_db_total_size_in_bytes{job="folkmoot"}[2m]) < 0.5 and last_over_time(etcd_mvcc_db_total_size_in_bytes{job="folkmoot"}[2m]) > 500e6
         for: 1h
         labels:
           severity: warning
@@ -176,7 +186,7 @@ groups:
           runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/alerts.md#folkmootfilesnearlyused
       - alert: FolkmootCertificateExpires
         expr: >-
-          folkmoot_certificate_expiry_timestamp_seconds{job="folkmoot"} - time() < 14 * 86400
+          last_over_time(folkmoot_certificate_expiry_timestamp_seconds{job="folkmoot"}[2m]) - time() < 14 * 86400
         for: 1h
         labels:
           severity: warning
@@ -221,7 +231,7 @@ groups:
           runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/alerts.md#folkmootbackupsettingsdiffer
       - alert: FolkmootBackupNotFound
         expr: >-
-          folkmoot_backup_found{job="folkmoot"} == 0
+          last_over_time(folkmoot_backup_found{job="folkmoot"}[2m]) == 0
         for: 30m
         labels:
           severity: warning
@@ -257,7 +267,7 @@ groups:
           runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/alerts.md#folkmootdatadamaged
       - alert: FolkmootMemberRepaired
         expr: >-
-          folkmoot_repairs_total{job="folkmoot"} > 0 and time() - folkmoot_last_repair_timestamp_seconds{job="folkmoot"} < 86400
+          last_over_time(folkmoot_repairs_total{job="folkmoot"}[2m]) > 0 and time() - last_over_time(folkmoot_last_repair_timestamp_seconds{job="folkmoot"}[2m]) < 86400
         for: 0m
         labels:
           severity: warning
@@ -327,25 +337,54 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} lacks a file or an address for its next start'
           runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/alerts.md#folkmootsettingunusable
-      # Only the leader exports the next metrics. The range bridges a change of leader, so that an alert keeps firing.
+      # An incident is identified by its subject, so these alerts have neither `kind` nor `instance`. The range bridges a
+      # short recovery and a change of the Raft leader. A problem fires if it spans `for` minus the range. Keep `for`
+      # below twice the range, or a problem that alternates between the severities may fire neither alert.
       - alert: FolkmootApplicationDown
         expr: >-
-          max by (job, kind, subject) (last_over_time(folkmoot_problems{job="folkmoot",kind=~"service-lost|service-down|election-without-candidate|partitions-unowned"}[90s])) > 0
-        for: 2m
+          max by (job, subject_kind, subject) (max_over_time(folkmoot_problems{job="folkmoot",severity="critical",subject_kind!~"host|store"}[2m])) > 0
+        for: 3m
         labels:
           severity: critical
         annotations:
-          summary: '{{ $labels.kind }} {{ $labels.subject }}: run folkmoot problems'
+          summary: >-
+            {{ $labels.subject_kind }}{{ with $labels.subject }} {{ . }}{{ end }}:
+            {{ range printf `max by (kind) (max_over_time(folkmoot_problems{job=%q,subject_kind=%q,subject=%q,severity="critical"}[2m])) > 0` $labels.job $labels.subject_kind $labels.subject | query | sortByLabel "kind" }}{{ .Labels.kind }}, {{ end }}run folkmoot problems
           runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/alerts.md#folkmootapplicationdown
       - alert: FolkmootApplicationProblem
         expr: >-
-          max by (job, kind, subject) (last_over_time(folkmoot_problems{job="folkmoot",kind!~"service-lost|service-down|election-without-candidate|partitions-unowned"}[90s])) > 0
-        for: 2m
+          max by (job, subject_kind, subject) (max_over_time(folkmoot_problems{job="folkmoot",severity="warning",subject_kind!="store"}[2m])) > 0
+        for: 3m
         labels:
           severity: warning
         annotations:
-          summary: '{{ $labels.kind }} {{ $labels.subject }}: run folkmoot problems'
+          summary: >-
+            {{ $labels.subject_kind }}{{ with $labels.subject }} {{ . }}{{ end }}:
+            {{ range printf `max by (kind) (max_over_time(folkmoot_problems{job=%q,subject_kind=%q,subject=%q,severity="warning"}[2m])) > 0` $labels.job $labels.subject_kind $labels.subject | query | sortByLabel "kind" }}{{ .Labels.kind }}, {{ end }}run folkmoot problems
           runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/alerts.md#folkmootapplicationproblem
+      - alert: FolkmootAgentDown
+        expr: >-
+          max by (job, subject_kind, subject) (max_over_time(folkmoot_problems{job="folkmoot",severity="critical",subject_kind="host"}[2m])) > 0
+        for: 3m
+        labels:
+          severity: critical
+        annotations:
+          summary: >-
+            {{ $labels.subject_kind }}{{ with $labels.subject }} {{ . }}{{ end }}:
+            {{ range printf `max by (kind) (max_over_time(folkmoot_problems{job=%q,subject_kind=%q,subject=%q,severity="critical"}[2m])) > 0` $labels.job $labels.subject_kind $labels.subject | query | sortByLabel "kind" }}{{ .Labels.kind }}, {{ end }}run folkmoot problems
+          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/alerts.md#folkmootagentdown
+      # The cluster's other problems have their own alerts above, which also work without a Raft leader.
+      - alert: FolkmootClusterProblem
+        expr: >-
+          max by (job, subject_kind, subject) (max_over_time(folkmoot_problems{job="folkmoot",kind=~"clocks|damaged-record|learner|settings|two-voters|unchecked|versions",subject_kind="store"}[2m])) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: >-
+            {{ $labels.subject_kind }}{{ with $labels.subject }} {{ . }}{{ end }}:
+            {{ range printf `max by (kind) (max_over_time(folkmoot_problems{job=%q,subject_kind=%q,subject=%q,kind=~"clocks|damaged-record|learner|settings|two-voters|unchecked|versions"}[2m])) > 0` $labels.job $labels.subject_kind $labels.subject | query | sortByLabel "kind" }}{{ .Labels.kind }}, {{ end }}run folkmoot problems
+          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/alerts.md#folkmootclusterproblem
       - alert: FolkmootProblemsStale
         expr: >-
           folkmoot_problems_age_seconds{job="folkmoot"} > 120

@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use folkmoot_client::CATALOG_PREFIX;
 use folkmoot_console::Connect;
-use folkmoot_oncall::Scope;
 use folkmoot_oncall::problems::{Problem, ProblemKind, Survey};
+use folkmoot_oncall::{Scope, SubjectKind};
 use folkmoot_server::config::problems::{self as hook, Findings, ProblemCount, ProblemMetrics};
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
@@ -101,18 +101,26 @@ fn count(problems: &[Problem], named_per_kind_max: usize) -> Vec<ProblemCount> {
     let mut counts = Vec::new();
     for kind in ProblemKind::ALL {
         // Each kind has the series without a name, so that a graph shows 0 and not a gap.
-        let mut by_subject = BTreeMap::from([(String::new(), 0)]);
+        let unnamed = (kind.subject_kind().unwrap_or(SubjectKind::Store), String::new(), kind.severity());
+        let mut by_subject = BTreeMap::from([(unnamed, 0)]);
         let active = problems.iter().filter(|problem| problem.kind == kind && !problem.is_dismissed);
         for (position, problem) in active.enumerate() {
             let mut subject = problem.subject.full_name();
             if position >= named_per_kind_max || !is_fit_for_label(&subject) {
                 subject.clear();
             }
-            *by_subject.entry(subject).or_default() += 1;
+            *by_subject.entry((problem.subject.kind, subject, problem.severity)).or_default() += 1;
         }
 
-        let series = |(subject, count)| ProblemCount { kind: kind.name(), subject, count };
-        counts.extend(by_subject.into_iter().map(series));
+        for ((subject_kind, subject, severity), count) in by_subject {
+            counts.push(ProblemCount {
+                kind: kind.name(),
+                severity: severity.name(),
+                subject_kind: subject_kind.name(),
+                subject,
+                count,
+            });
+        }
     }
     counts
 }
@@ -124,7 +132,7 @@ fn is_fit_for_label(subject: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use folkmoot_oncall::{Subject, SubjectKind};
+    use folkmoot_oncall::Subject;
 
     use super::*;
 

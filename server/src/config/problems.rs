@@ -25,6 +25,10 @@ pub enum ProblemMetrics {
 pub struct ProblemCount {
     /// Kind of the problems, such as `job-failed`.
     pub kind: &'static str,
+    /// `critical` or `warning`.
+    pub severity: &'static str,
+    /// Kind of their subject, such as `job`. With `subject`, it identifies an incident.
+    pub subject_kind: &'static str,
     /// Name of their subject; empty for the problems that are not listed by name.
     pub subject: String,
     /// Number of problems that are not dismissed.

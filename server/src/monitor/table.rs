@@ -354,9 +354,9 @@ metrics! {
         |view, out| for usage in view.node.reader().quota_usages() {
             out.labelled(&[&usage.quota.prefix, usage.quota.unit()], usage.used);
         };
-    "folkmoot_problems" Gauge ["kind" "subject"] "Problems of applications that are not dismissed. Only the leader exports them." =>
-        |view, out| for series in view.surveyed.iter().flat_map(|surveyed| &surveyed.counts) {
-            out.labelled(&[series.kind, &series.subject], series.count);
+    "folkmoot_problems" Gauge ["kind" "severity" "subject" "subject_kind"] "Problems of applications that are not dismissed. Only the leader exports them." =>
+        |view, out| for series in view.problems() {
+            out.labelled(&[series.kind, series.severity, &series.subject, series.subject_kind], series.count);
         };
     "folkmoot_problems_age_seconds" Gauge [] "Time since the leader has last checked the applications." =>
         |view, out| if let Some(surveyed) = &view.surveyed {

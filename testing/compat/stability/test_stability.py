@@ -83,7 +83,7 @@ SOURCE_BREAKS = [
     ("manifest", MANIFEST, 'id = "Session"', 'id = "Session"\njvm = "Lease"', "Session in java"),
     ("manifest", MANIFEST, "args = [", 'args = [{ name = "more" },', "kv.put requires"),
     ("settings", "docs/server-settings.md", "| `1000` |", "| `2000` |", "--election-timeout"),
-    ("metrics", "server/src/monitor/table.rs", '["kind" "subject"]', '["kind"]', "folkmoot_problems"),
+    ("metrics", "server/src/monitor/table.rs", ' "subject_kind"]', "]", "folkmoot_problems"),
     ("metrics", "crates/agent/src/metrics.rs", '"view_stale"', '"stale"', "folkmoot_agent_view_stale"),
     ("metrics", "sdk-rust/src/metrics/meters.rs", "job.runs", "job.ticks", "folkmoot.job.runs"),
     ("metrics", "deploy/alerts.yaml", "alert: Folkmoot", "alert: Store", "alert: Folkmoot"),

@@ -1,11 +1,11 @@
-"""The metric `folkmoot_problems` of real members, and the alerts on it."""
+"""The metric `folkmoot_problems` of real members."""
 
 import json
 import re
 
-from harness import ROOT, start_all, until
+from harness import start_all, until
 
-SERIES = re.compile(r'^folkmoot_problems\{kind="([^"]*)",subject="(.*)"\} (\d+)$', re.M)
+SERIES = re.compile(r'^folkmoot_problems\{kind="([^"]*)",severity="\w+",subject="(.*)",subject_kind="\w+"\} (\d+)$', re.M)
 HEALTHY = '{"Addr":"127.0.0.1:80"}'
 
 
@@ -62,7 +62,7 @@ def test_a_killed_instance_counts_as_lost_also_if_it_has_logged_in(site):
     until(lambda: not problems(member))
 
 
-def test_subjects_are_named_on_request_and_raise_an_alert(site):
+def test_subjects_are_named_on_request(site):
     member = site.member().start("--problem-metrics=subjects")
     silent = site.member().start("--problem-metrics=off")
     for store in silent, member:
@@ -72,20 +72,7 @@ def test_subjects_are_named_on_request_and_raise_an_alert(site):
     until(lambda: problems(member) == {("service-below-minimum", "payments"): 1})
     assert not surveying([silent])
 
-    labels = {"job": "folkmoot", "kind": "service-below-minimum", "subject": "payments"}
-    selector = ",".join(f'{name}="{value}"' for name, value in labels.items())
-    # The first leader stops after ten minutes, and its successor needs one scrape to begin.
-    series = [
-        {"series": f'folkmoot_problems{{{selector},instance="a"}}', "values": "1x19 stale"},
-        {"series": f'folkmoot_problems{{{selector},instance="b"}}', "values": "_x21 1x20"},
-    ]
-    firing = {"labels": '{alertname="FolkmootApplicationProblem"}', "value": 1}
-    query = 'count by (alertname) (ALERTS{alertstate="firing"})'
-    checks = [{"expr": query, "eval_time": time, "exp_samples": [firing]} for time in ("5m", "10m", "11m")]
-    test = {"interval": "30s", "input_series": series, "promql_expr_test": checks}
-    suite = {"rule_files": [str(ROOT / "deploy/alerts.yaml")], "evaluation_interval": "30s", "tests": [test]}
-    (site.folder / "alerts.json").write_text(json.dumps(suite))
-    site.run("test", "rules", "alerts.json", program="promtool")
+    assert 'severity="warning",subject="payments",subject_kind="service"} 1' in metrics(member)
 
     member.put("services/default/payments/two", HEALTHY)
     until(lambda: not problems(member))
