@@ -15,6 +15,8 @@ const RUNBOOK: &str = "docs/alerts.md";
 /// The page and the heading of the table that lists which etcd metrics Folkmoot lacks, and why.
 const REFERENCE: &str = "docs/operations-reference.md";
 const MISSING_HEADING: &str = "### Metrics of etcd that are missing";
+/// The files that name the agent's metrics, without their prefix. The server doesn't depend on that crate.
+const AGENT_METRICS: [&str; 2] = ["crates/agent/src/metrics.rs", "crates/agent/src/consul/http/metrics.rs"];
 /// Labels that Prometheus adds to every metric.
 const TARGET_LABELS: [&str; 2] = ["job", "instance"];
 
@@ -102,6 +104,12 @@ fn check_query(query: &str) {
     for (name, labels) in selections {
         // Prometheus generates `up` itself.
         if name == "up" {
+            continue;
+        }
+        if let Some(name) = name.strip_prefix("folkmoot_agent_") {
+            let is_defined = AGENT_METRICS.iter().any(|path| read(path).contains(&format!("\"{name}\"")));
+            assert!(is_defined, "the agent has no metric {name}: {query:?}");
+            assert!(labels.iter().all(|label| TARGET_LABELS.contains(label)), "{query:?}");
             continue;
         }
         let base = ["_bucket", "_sum", "_count"].iter().find_map(|suffix| find(name.strip_suffix(suffix)?));
