@@ -44,4 +44,3 @@ pub use offline::source::{Source, scratch_file};
 pub use offline::{convert, defragment};
 pub use os::{raise_file_limit, resident_bytes};
 pub use server::{RunError, Server, run};
-pub use upkeep::describe_repair;

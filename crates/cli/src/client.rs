@@ -155,6 +155,11 @@ impl ConnectOptions {
         })
     }
 
+    /// Connects with the credentials. The outer error means that no endpoint accepts connections.
+    pub async fn try_login(&self) -> Result<folkmoot_client::Result<Client>> {
+        self.unless_unreachable(async { Ok(self.builder().connect().await) }).await
+    }
+
     /// Returns a client without connecting. Its first call should run in [`ConnectOptions::unless_unreachable`].
     pub fn lazy(&self) -> Result<Client> {
         self.with_token(self.builder().connect_lazy()?)

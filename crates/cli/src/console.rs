@@ -17,7 +17,6 @@ use folkmoot_tls::{Acceptor, TlsOptions, TlsProtocol};
 use futures_util::future::BoxFuture;
 use http::{Request, Response};
 
-use crate::commands::advise;
 use crate::failure::{Failure, Result};
 use crate::globals::Globals;
 use crate::os;
@@ -88,7 +87,6 @@ impl ConsoleArgs {
             endpoints: connect.endpoints.clone(),
             tls: connect.tls.as_ref().map(|tls| tls.for_library()),
             is_read_only: self.read_only,
-            advise,
             worker: || {
                 let mut command = own_command()?;
                 command.args(std::env::args_os().skip(1)).arg("--worker=of-console");
@@ -173,7 +171,7 @@ fn member_config() -> Config {
         command.args(["console", "--worker=of-member"]);
         Ok(command)
     };
-    Config { endpoints: Vec::new(), tls: None, is_read_only: false, advise, worker }
+    Config { endpoints: Vec::new(), tls: None, is_read_only: false, worker }
 }
 
 #[derive(Debug)]

@@ -6,14 +6,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use folkmoot_client::{CATALOG_PREFIX, Client, ErrorKind, Get};
+use folkmoot_client::{CATALOG_PREFIX, Client, ErrorKind, Get, Result};
 use folkmoot_oncall::Scope;
 use folkmoot_oncall::problems::{Problem, Services, Survey};
 use tokio::sync::{Mutex, MutexGuard};
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep};
-
-use crate::error::Result;
 
 pub const ROOT: &str = "services/";
 /// Shorter than the timeout of a call, so that a slow part of the store does not hide the problems of the others.

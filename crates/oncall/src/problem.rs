@@ -2,6 +2,9 @@
 
 use std::time::Duration;
 
+use folkmoot_diagnosis::text::shell_word;
+use folkmoot_diagnosis::{Check, Remedy};
+use folkmoot_proto::etcdserverpb::ClusterProblem;
 use serde::{Deserialize, Serialize};
 
 use crate::subject::{Subject, SubjectKind};
@@ -80,10 +83,13 @@ pub enum ProblemKind {
     DamagedRecord,
     /// A part of the store could not be read, or a bound was reached. So the list may lack problems.
     Unchecked,
+    /// A problem of the cluster itself. These are listed before all others, in the order of their checks.
+    #[serde(untagged)]
+    Cluster(Check),
 }
 
 impl ProblemKind {
-    /// All kinds, in their order.
+    /// All kinds that applications can have, in their order.
     pub const ALL: [Self; 22] = [
         Self::HostDown,
         Self::ServiceLost,
@@ -134,6 +140,7 @@ impl ProblemKind {
             Self::RolloutForgotten => "rollout-forgotten",
             Self::DamagedRecord => "damaged-record",
             Self::Unchecked => "unchecked",
+            Self::Cluster(check) => check.name(),
         }
     }
 
@@ -156,13 +163,14 @@ impl ProblemKind {
             Self::JobRunsLong => MINUTE,
             Self::RolloutForgotten => 24 * 60 * MINUTE,
             Self::JobFailed | Self::ReleaseRejected | Self::QueueDeadLetters => Duration::ZERO,
-            Self::DamagedRecord | Self::Unchecked => Duration::ZERO,
+            Self::DamagedRecord | Self::Unchecked | Self::Cluster(_) => Duration::ZERO,
         }
     }
 
     /// Returns the least severity of this kind. A flapping service is critical if it has no steady instance.
     pub fn severity(self) -> Severity {
         match self {
+            Self::Cluster(check) if check.is_critical() => Severity::Critical,
             Self::HostDown
             | Self::ServiceLost
             | Self::ServiceDown
@@ -186,7 +194,7 @@ impl ProblemKind {
 
     /// Returns whether an operator can set a threshold for this kind.
     pub fn has_threshold(self) -> bool {
-        self.subject_kind().is_some()
+        self.subject_kind().is_some_and(|kind| kind != SubjectKind::Store)
     }
 
     /// Returns whether this kind counts the failures within its threshold, instead of the duration of a state.
@@ -214,6 +222,7 @@ impl ProblemKind {
             Self::PartitionsUnowned => SubjectKind::Shards,
             Self::LockHeldLong => SubjectKind::Lock,
             Self::DamagedRecord | Self::Unchecked => return None,
+            Self::Cluster(_) => SubjectKind::Store,
         })
     }
 
@@ -247,6 +256,7 @@ impl ProblemKind {
             Self::RolloutForgotten => "Promote or abort the rollout.",
             Self::DamagedRecord => "Find the author of the key in its history, and then undo or delete it.",
             Self::Unchecked => "Mend the cause: until then, the list may lack problems.",
+            Self::Cluster(_) => "Start with this command, or run folkmoot inspect for a full check.",
         }
     }
 
@@ -282,12 +292,13 @@ impl ProblemKind {
                 format!("get --prefix --keys-only {}", argument(&prefix))
             }
             Self::Unchecked => "problems --command-timeout 1m".to_owned(),
+            Self::Cluster(_) => "inspect".to_owned(),
         };
         format!("folkmoot {arguments}")
     }
 }
 
-/// A state of an application that needs the attention of a person.
+/// A state of the cluster or an application that needs the attention of a person.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Problem {
     /// Its kind.
@@ -304,6 +315,9 @@ pub struct Problem {
     pub next_step: String,
     /// A command that shows more and changes nothing, quoted for a shell.
     pub command: String,
+    /// A command that changes the cluster, for some of its own problems.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub remedy: Option<Remedy>,
     /// Revision by which the state had begun, or 0 if it is unknown. A dismissal at or after it hides the problem.
     pub revision: i64,
     /// Whether an operator has dismissed it.
@@ -329,6 +343,7 @@ impl Problem {
             kind,
             severity: kind.severity(),
             command: kind.command(&subject),
+            remedy: None,
             subject,
             since_ms,
             cause: one_short_line(cause.as_ref()),
@@ -343,6 +358,26 @@ impl Problem {
     /// Appends a sentence to the cause.
     pub(crate) fn add_to_cause(&mut self, sentence: &str) {
         self.cause = one_short_line(&format!("{} {sentence}", self.cause));
+    }
+
+    /// Converts a problem of the cluster. Its cause ends with advice, and so is not shortened.
+    pub fn of_cluster(found: &ClusterProblem) -> Self {
+        let kind = match Check::of(found) {
+            Check::Unchecked => ProblemKind::Unchecked,
+            check => ProblemKind::Cluster(check),
+        };
+        let subject = Subject::new(SubjectKind::Store, found.member.as_str());
+        let since_ms = (found.since_ms != 0).then_some(found.since_ms);
+
+        let one_line = |text: &str| text.replace(char::is_control, " ");
+        let remedy =
+            Remedy { condition: one_line(&found.remedy_condition), command: one_line(&found.remedy) };
+        Self {
+            cause: one_line(&found.cause),
+            command: one_line(&found.command),
+            remedy: (!found.remedy.is_empty()).then_some(remedy),
+            ..Self::new(kind, subject, 0, since_ms, "")
+        }
     }
 
     /// Replaces the command by one that lists `key`, which lies outside the keys of the subject.
@@ -371,15 +406,6 @@ fn one_short_line(text: &str) -> String {
         line.push('…');
     }
     line
-}
-
-/// Quotes a text from the store, so that a person can paste it into a shell.
-fn shell_word(text: &str) -> String {
-    let is_plain = |character: char| character.is_ascii_alphanumeric() || "-_.,:/".contains(character);
-    if !text.is_empty() && text.chars().all(is_plain) {
-        return text.to_owned();
-    }
-    format!("'{}'", text.replace('\'', r"'\''"))
 }
 
 /// Quotes the last argument of a command, and keeps it from being read as a flag.

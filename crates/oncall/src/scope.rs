@@ -101,13 +101,17 @@ impl Scope {
 
     /// Requests the keys that the user of `client` may read: all without authentication, or with the role `root`.
     ///
-    /// The store does not report the user of a certificate or a token. Such a client gets all keys, too, so that each
+    /// etcd does not report the user of a certificate or a token. Such a client gets all keys, too, so that each
     /// denial becomes visible.
     ///
     /// # Errors
     /// Fails if the store is unreachable, or rejects the login.
     pub async fn of(client: &Client) -> Result<Self> {
-        let Some(user) = client.user_name()? else { return Ok(Self::all()) };
+        let user = client.user_name()?;
+        if user.is_none() && !client.logins().who_am_i().await.is_ok_and(|caller| !caller.user.is_empty()) {
+            return Ok(Self::all());
+        }
+
         let auth = client.auth();
         match auth.is_enabled().await {
             Ok(false) => return Ok(Self::all()),
@@ -119,7 +123,9 @@ impl Scope {
         // With the token of an issuer or an API token, the name of the login is not that of the user.
         let roles = match client.logins().who_am_i().await {
             // etcd lacks this call.
-            Err(error) if error.kind() == ErrorKind::FailedPrecondition => auth.user_roles(&user).await?,
+            Err(error) if error.kind() == ErrorKind::FailedPrecondition => {
+                auth.user_roles(&user.unwrap_or_default()).await?
+            }
             caller => caller?.roles,
         };
         if roles.iter().any(|role| role == ROOT_ROLE) {

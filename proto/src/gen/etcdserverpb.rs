@@ -1329,6 +1329,43 @@ pub struct Diagnostics {
     /// Up to 20 API tokens that expire soon or have locked a client out, the most urgent first.
     #[prost(message, repeated, tag = "33")]
     pub expiring_tokens: ::prost::alloc::vec::Vec<TokenExpiry>,
+    /// The problems of the whole cluster, the most urgent first.
+    #[prost(message, repeated, tag = "34")]
+    pub problems: ::prost::alloc::vec::Vec<ClusterProblem>,
+}
+/// A problem that the members have found in their cluster. Only in Folkmoot.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ClusterProblem {
+    /// Name of the check that has found it, such as "member-down".
+    #[prost(string, tag = "1")]
+    pub check: ::prost::alloc::string::String,
+    /// Name of the member that has it; empty for the cluster as a whole.
+    #[prost(string, tag = "2")]
+    pub member: ::prost::alloc::string::String,
+    /// Tells several problems of one check and member apart, for example by a token's name.
+    #[prost(string, tag = "3")]
+    pub item: ::prost::alloc::string::String,
+    /// The facts, and what to do.
+    #[prost(string, tag = "4")]
+    pub cause: ::prost::alloc::string::String,
+    /// A harmless command to begin with.
+    #[prost(string, tag = "5")]
+    pub command: ::prost::alloc::string::String,
+    /// When it was first found, in milliseconds since 1970.
+    #[prost(int64, tag = "6")]
+    pub since_ms: i64,
+    /// When it was last found, in milliseconds since 1970.
+    #[prost(int64, tag = "7")]
+    pub seen_ms: i64,
+    /// False during its grace period, and after its end. Clients receive only open problems.
+    #[prost(bool, tag = "8")]
+    pub open: bool,
+    /// A command that changes the cluster; empty if there is none.
+    #[prost(string, tag = "9")]
+    pub remedy: ::prost::alloc::string::String,
+    /// What a person must check before that command.
+    #[prost(string, tag = "10")]
+    pub remedy_condition: ::prost::alloc::string::String,
 }
 /// Damage that a member has found in its own data. Only in Folkmoot.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -13,9 +13,6 @@ use super::shared_settings::shared_settings;
 use crate::member::{LeaseLimit, NodeHandle};
 use crate::upkeep::{fullest_disk, state_memory_percent};
 
-/// Begins each error of a status that names a setting with which the member could not start again.
-pub const UNUSABLE_SETTING: &str = "next start would fail: ";
-
 /// Reads the diagnostics of a member. The cost does not grow with the store or with the number of clients.
 pub fn diagnostics(node: &NodeHandle) -> Diagnostics {
     let members = node.status().members();
@@ -57,6 +54,7 @@ pub fn diagnostics(node: &NodeHandle) -> Diagnostics {
         snapshot_shortfall_bytes: snapshot_shortfall_bytes(node),
         lowered_quota_bytes: lowered_quota_bytes(node),
         settings: shared_settings(node),
+        problems: node.peers().statuses().problems(node.status().leader()),
     }
 }
 

@@ -5,6 +5,7 @@ use folkmoot_core::codec;
 use folkmoot_core::error::Error;
 use folkmoot_core::node::Reply;
 use folkmoot_core::types::MemberId;
+use folkmoot_diagnosis::{Check, UNUSABLE_SETTING};
 use folkmoot_proto::etcdserverpb as pb;
 use folkmoot_proto::etcdserverpb::maintenance_server;
 use pb::alarm_request::AlarmAction;
@@ -50,6 +51,17 @@ impl Maintenance {
             ));
         }
         Ok(())
+    }
+
+    /// Returns the status with Folkmoot's own version and the diagnostics, including those that only root may see.
+    pub fn full_status(&self) -> pb::StatusResponse {
+        let mut response = self.status_now();
+        response.version = env!("CARGO_PKG_VERSION").into();
+        response.diagnostics = Some(super::diagnostics(&self.node));
+
+        let unusable = self.node.counters().next_start.unusable();
+        response.errors.extend(unusable.iter().map(|name| format!("{UNUSABLE_SETTING}{name}")));
+        response
     }
 
     /// Returns the fields of the status that every client receives.
@@ -141,19 +153,18 @@ impl maintenance_server::Maintenance for Maintenance {
     async fn status(&self, request: Request<pb::StatusRequest>) -> Answer<pb::StatusResponse> {
         let caller = caller_of(&request);
         let state = self.node.authenticator().check("Status", &caller, &Call::Inspect).map_err(status)?;
-        let mut response = self.status_now();
         // etcd's clients choose features by the version, so the real one is sent only on request.
-        if request.metadata().contains_key(REAL_VERSION_HEADER) {
-            response.version = env!("CARGO_PKG_VERSION").into();
+        if !request.metadata().contains_key(REAL_VERSION_HEADER) {
+            return Ok(Response::new(self.status_now()));
+        }
 
-            let diagnostics = response.diagnostics.insert(super::diagnostics(&self.node));
-            // Only root may list the tokens.
-            if state.check(&caller, &Call::Administer).is_err() {
-                diagnostics.expiring_tokens.iter_mut().for_each(|token| token.name.clear());
-            }
-
-            let unusable = self.node.counters().next_start.unusable();
-            response.errors.extend(unusable.iter().map(|name| format!("{}{name}", super::UNUSABLE_SETTING)));
+        let mut response = self.full_status();
+        let diagnostics = response.diagnostics.get_or_insert_default();
+        diagnostics.problems.retain(|problem| problem.open);
+        // Only root may list and replace the tokens.
+        if state.check(&caller, &Call::Administer).is_err() {
+            diagnostics.expiring_tokens.iter_mut().for_each(|token| token.name.clear());
+            diagnostics.problems.retain(|problem| Check::of(problem) != Check::TokenExpiry);
         }
         Ok(Response::new(response))
     }

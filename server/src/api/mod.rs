@@ -36,7 +36,7 @@ pub use auth::Auth;
 pub use backups::Backups;
 pub use checks::{caller_of, check_call, requires_leader};
 pub use cluster::Cluster;
-pub use diagnostics::{UNUSABLE_SETTING, diagnostics};
+pub use diagnostics::diagnostics;
 pub use election::Election;
 pub use health::Health;
 pub use history::History;

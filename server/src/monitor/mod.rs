@@ -4,6 +4,7 @@
 //! otherwise. `text` writes Prometheus' format by hand: a metrics crate would need every value registered with it and
 //! copied into it.
 
+mod cluster;
 #[cfg(test)]
 mod contract;
 mod health;
@@ -12,6 +13,7 @@ mod profiles;
 mod table;
 mod view;
 
+pub use cluster::check_cluster;
 pub use table::{METRICS, Metric};
 
 use http::{HeaderValue, Method, Response, StatusCode, Uri, header};

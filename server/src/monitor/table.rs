@@ -354,7 +354,7 @@ metrics! {
         |view, out| for usage in view.node.reader().quota_usages() {
             out.labelled(&[&usage.quota.prefix, usage.quota.unit()], usage.used);
         };
-    "folkmoot_problems" Gauge ["kind" "severity" "subject" "subject_kind"] "Problems of applications that are not dismissed. Only the leader exports them." =>
+    "folkmoot_problems" Gauge ["kind" "severity" "subject" "subject_kind"] "Open problems of the cluster and its applications. Only the leader exports them, or a member without one." =>
         |view, out| for series in view.problems() {
             out.labelled(&[series.kind, series.severity, &series.subject, series.subject_kind], series.count);
         };

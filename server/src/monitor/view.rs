@@ -14,6 +14,7 @@ use folkmoot_storage::DiskSpace;
 use http::{HeaderValue, Response, StatusCode, header};
 
 use super::table::METRICS;
+use crate::config::problems::ProblemCount;
 use crate::counters::{Metrics, PeerMetrics, RuntimeMetrics, Surveyed};
 use crate::limits::{Client, acquire_permit, unread_bytes};
 use crate::member::{NodeHandle, Published};
@@ -98,6 +99,16 @@ impl<'a> View<'a> {
         }
         let peers = metrics.peers.all().into_iter().map(|(id, peer)| (id.to_string(), peer)).collect();
         Self { peers, ..view }
+    }
+
+    /// Returns the series of `folkmoot_problems`. A member that follows a Raft leader leaves them to it.
+    pub fn problems(&self) -> Vec<ProblemCount> {
+        let mut counts = self.surveyed.as_ref().map(|surveyed| surveyed.counts.clone()).unwrap_or_default();
+        if self.status.leader().is_none_or(|leader| leader == self.node.member_id()) {
+            let detail = self.node.settings().config.problem_metrics;
+            super::cluster::count(&self.diagnostics.problems, detail, &mut counts);
+        }
+        counts
     }
 
     /// Returns whether this member votes, or may be promoted to a voter.

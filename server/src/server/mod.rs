@@ -151,6 +151,7 @@ impl Server {
         if server.node.settings().cluster_state == ClusterState::Auto {
             runtimes.spawn(auto::replace_lost_members(server.node.clone(), peer_tls));
         }
+        runtimes.spawn(crate::monitor::check_cluster(server.node.clone()));
         if let Some(surveyor) = &server.node.settings().config.surveyor {
             runtimes.spawn(survey_while_leading(server.node.clone(), Arc::clone(surveyor)));
         }

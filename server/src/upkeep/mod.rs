@@ -19,7 +19,7 @@ pub use leader_monitor::watch_for_a_leader;
 pub use logins::maintain_logins;
 pub use quota::{state_memory_percent, watch_the_quota};
 pub use reclaim::{compact_near_quota, defragment};
-pub use repair::{describe_repair, repair};
+pub use repair::repair;
 pub use scrub::scrub;
 pub use space_alarm::{clear_space_alarms, raise_space_alarm};
 pub use token_use::{delete_token_use, list_tokens, record_token_uses, watch_token_expiries};

@@ -50,7 +50,6 @@ pub mod upgrade;
 pub mod user;
 pub mod watch;
 
-
 /// The commands that speak to members.
 #[derive(Subcommand)]
 pub enum ClientCommand {

@@ -1,11 +1,12 @@
-//! The problems of applications: `problem list`, `dismiss`, `restore` and `threshold`.
+//! The problems of the cluster and its applications: `problem list`, `dismiss`, `restore` and `threshold`.
 
 use std::time::Duration;
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, Subcommand};
-use folkmoot_client::Client;
-use folkmoot_oncall::problems::{Problem, ProblemKind, Survey};
+use folkmoot_client::{Client, Error, ErrorKind};
+use folkmoot_diagnosis::{Cluster, Verdict};
+use folkmoot_oncall::problems::{Problem, ProblemKind, Survey, or_unchecked, with_cluster};
 use folkmoot_oncall::{Scope, Subject, SubjectKind, notes};
 use serde_json::json;
 use similar::{Algorithm, capture_diff_slices, diff_ratio};
@@ -22,10 +23,10 @@ const MISSPELLING_SIMILARITY: f32 = 0.9;
 /// Most rounds for the read of a large registry. Each takes up to `--command-timeout`.
 const ROUNDS_MAX: usize = 24;
 
-/// List and dismiss the problems of applications
+/// List and dismiss problems of the cluster and its applications
 ///
-/// Finds lost services, failing jobs, rejected releases, dead letters and more. `folkmoot problems` is short
-/// for `problem list`, and `folkmoot inspect` checks the cluster itself.
+/// Finds dead members, full disks, lost services, failing jobs, rejected releases and more.
+/// `folkmoot problems` is short for `problem list`.
 #[derive(Args)]
 #[command(after_help = "\
 Examples:
@@ -43,11 +44,13 @@ pub struct ProblemArgs {
 #[derive(Subcommand)]
 enum ProblemCommand {
     /// List the problems, the most urgent first, each with a command that shows more
+    ///
+    /// Exits with 3 if it lists a problem that is not dismissed.
     #[command(after_help = "\
 Examples:
   folkmoot problems
   folkmoot problems prod/payments                  of one service
-  folkmoot problems host:                          of all hosts and their agents
+  folkmoot problems host:                          of all hosts
   folkmoot problems job: --all                     of all jobs
   folkmoot problems -w json | jq -r '.[].next_step'")]
     List {
@@ -147,11 +150,24 @@ fn threshold(text: &str) -> std::result::Result<Threshold, &'static str> {
 
 impl ProblemArgs {
     pub(super) async fn run(self, context: &Context) -> Result<()> {
-        let store = context.store().await?.namespace(&self.key_prefix);
+        let store = match (context.try_login().await?, &self.command) {
+            (Err(error), ProblemCommand::List { .. }) => {
+                let problems =
+                    or_unchecked("Cannot log in, which needs a majority of the members", Err(error))?;
+                return print_list(context, problems, None, false);
+            }
+            (store, _) => store?.namespace(&self.key_prefix),
+        };
 
         match self.command {
             ProblemCommand::List { subject, all } => {
-                let problems = survey_in_rounds(context, &store, subject.as_deref()).await?;
+                let deadline = Instant::now() + context.connect.command_timeout;
+                let query_members = async {
+                    let members = super::inspect::all_members(context).await;
+                    members.map(Cluster::new).map_err(|failure| failure.describe())
+                };
+                let applications = Box::pin(survey_in_rounds(context, &store, subject.as_deref()));
+                let problems = with_cluster(&store, deadline, query_members, applications).await?;
                 print_list(context, problems, subject.as_deref(), all)
             }
             ProblemCommand::Dismiss(selection) => {
@@ -180,15 +196,20 @@ pub(super) async fn survey(store: &Client, deadline: Instant) -> Result<Vec<Prob
     Ok(new_survey(store, deadline).await?.problems_until(deadline).await?)
 }
 
-async fn new_survey(store: &Client, deadline: Instant) -> Result<Survey> {
+async fn new_survey(store: &Client, deadline: Instant) -> folkmoot_client::Result<Survey> {
     let scope = tokio::time::timeout_at(deadline, Scope::of(store)).await;
-    let scope = scope.map_err(|_| Failure::new("no response from the store in time"))??;
+    let scope = scope
+        .map_err(|_| Error::new(ErrorKind::DeadlineExceeded, "no response from the store in time"))??;
     Ok(Survey::new(store.clone(), scope))
 }
 
 /// As [`survey`], but continues while the read of a large registry makes progress. The problems of other subjects than
 /// `selector` may be missing.
-async fn survey_in_rounds(context: &Context, store: &Client, selector: Option<&str>) -> Result<Vec<Problem>> {
+async fn survey_in_rounds(
+    context: &Context,
+    store: &Client,
+    selector: Option<&str>,
+) -> folkmoot_client::Result<Vec<Problem>> {
     let next_deadline = || Instant::now() + context.connect.command_timeout;
     let deadline = next_deadline();
     let mut survey = new_survey(store, deadline).await?;
@@ -249,7 +270,7 @@ fn print_list(
     } else if problems.is_empty() {
         note(&match selector {
             Some(text) => format!("no problems of {text:?}, or no such subject; folkmoot problems lists all"),
-            None => "no problems of applications; folkmoot inspect checks the cluster".to_owned(),
+            None => "no problems".to_owned(),
         });
     }
 
@@ -263,7 +284,12 @@ fn print_list(
             problem.command.clone(),
         ]
     };
-    context.printer.print_list(TITLES, problems.iter().map(row), || json!(problems))
+    context.printer.print_list(TITLES, problems.iter().map(row), || json!(problems))?;
+
+    if problems.iter().any(|problem| !problem.is_dismissed) {
+        return Err(Failure::silent(Verdict::Degraded.exit_code()));
+    }
+    Ok(())
 }
 
 fn print_change(context: &Context, problem: &Problem) -> Result<()> {
@@ -282,8 +308,11 @@ impl Selection {
 
         let selected: Vec<_> = problems.into_iter().filter(is_selected).collect();
         if selected.is_empty() {
-            let fact =
-                if is_complete { "subject has no such problem" } else { "list of problems is incomplete" };
+            let fact = if is_complete {
+                "subject has no such problem that can be dismissed"
+            } else {
+                "list of problems is incomplete"
+            };
             return Err(Failure::new(format!(
                 "{fact}, see folkmoot problems --all subject={:?}",
                 self.subject

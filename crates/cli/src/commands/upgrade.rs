@@ -1,10 +1,11 @@
 //! The end of an upgrade: `upgrade status` and `finalize`.
 
 use clap::{Args, Subcommand};
+use folkmoot_diagnosis::MemberReport;
 use folkmoot_proto::etcdserverpb::Diagnostics;
 use serde_json::{Value, json};
 
-use super::inspect::{self, MemberReport};
+use super::inspect;
 use crate::context::Context;
 use crate::failure::{Failure, Result};
 use crate::output::{list, plain};

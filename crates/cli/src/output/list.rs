@@ -1,5 +1,6 @@
 //! Folkmoot's tables: a header and aligned columns without a frame.
 
+pub use folkmoot_diagnosis::text::printable;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 
@@ -33,19 +34,6 @@ pub(super) fn draw<const N: usize>(
         padded.trim_end().to_owned()
     };
     plain::lines(rows.iter().map(line))
-}
-
-/// Escapes control characters, with which another client could forge a row or steer the terminal.
-pub fn printable(text: &str) -> String {
-    let mut out = String::new();
-    for character in text.chars() {
-        if character.is_control() && character != '\t' {
-            out.extend(character.escape_default());
-        } else {
-            out.push(character);
-        }
-    }
-    out
 }
 
 /// Cuts a long text, and marks the cut.

@@ -3,6 +3,7 @@
 use folkmoot_client::{
     DeleteResponse, Event, EventKind, GetResponse, KeyValue, OpResponse, PutResponse, TxnResponse,
 };
+pub use folkmoot_diagnosis::text::size;
 use folkmoot_proto::etcdserverpb::{AlarmMember, AlarmType, LeaseTimeToLiveResponse, Member, StatusResponse};
 
 /// Which parts of a key-value pair to print.
@@ -180,23 +181,6 @@ pub fn alarm_kind(alarm: &AlarmMember) -> String {
 /// Prints the member id in decimal, as etcdctl does.
 pub fn alarm(alarm: &AlarmMember) -> String {
     format!("memberID:{} alarm:{}", alarm.member_id, alarm_kind(alarm))
-}
-
-/// Formats a size in decimal units, such as `2.1 GB`.
-pub fn size(bytes: u64) -> String {
-    const UNITS: [&str; 7] = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];
-    /// The smallest number that rounds to 10.0.
-    const TWO_DIGITS: f64 = 9.95;
-
-    let mut scaled = bytes as f64;
-    let mut unit = 0;
-    while scaled >= 1000.0 && unit + 1 < UNITS.len() {
-        scaled /= 1000.0;
-        unit += 1;
-    }
-
-    let decimals = if unit > 0 && scaled < TWO_DIGITS { 1 } else { 0 };
-    format!("{scaled:.decimals$} {}", UNITS[unit])
 }
 
 #[cfg(test)]

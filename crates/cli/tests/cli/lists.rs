@@ -114,7 +114,12 @@ fn every_list_has_a_header_and_a_json_form() {
 
     let check = |(line, header): (&str, &str)| {
         let line = line.replace("URL", &url);
-        let print = |flags: &str| text(&run_line(&server, &format!("{line}{flags}")));
+        let print = |flags: &str| {
+            let output = run_line(&server, &format!("{line}{flags}"));
+            let exit_code = if line == "problem list" { 3 } else { 0 };
+            assert_eq!(output.status.code(), Some(exit_code), "{output:?}");
+            String::from_utf8(output.stdout).expect("is text")
+        };
         eventually(&line, || !run_line(&server, &line).stdout.is_empty());
 
         let header = header.to_owned();

@@ -10,8 +10,11 @@ fn output(server: &Server, line: &str) -> String {
 
 /// Returns the kind and the subject's name of each problem that the command lists.
 fn listed(server: &Server, line: &str) -> Vec<String> {
-    let list: Vec<Value> =
-        serde_json::from_str(&output(server, &format!("{line} -w json"))).expect("is a list");
+    let result = run(server.command(line.split(' ')).args(["-w", "json"]), "");
+    let list: Vec<Value> = serde_json::from_slice(&result.stdout).expect("is a list");
+    let has_open_problem = list.iter().any(|problem| problem["is_dismissed"] == false);
+    assert_eq!(result.status.code(), Some(if has_open_problem { 3 } else { 0 }), "{result:?}");
+
     let entry =
         |problem: &Value| format!("{} {}", problem["kind"], problem["subject"]["name"]).replace('"', "");
     list.iter().map(entry).collect()
@@ -97,7 +100,9 @@ fn e_9_a_command_that_hangs_or_never_starts_is_killed_and_its_check_is_the_cause
 
         let reason = "health check failed: exited with status 1";
         assert_eq!(ended.status.code(), Some(1), "{ended:?}");
-        assert!(output(&server, &format!("problems {name} -w json")).contains(reason));
+        assert!(
+            String::from_utf8_lossy(&server.run(["problems", name, "-w", "json"]).stdout).contains(reason)
+        );
         assert!(output(&server, &format!("events {name}")).contains(reason));
     }
 }
@@ -118,7 +123,10 @@ fn a_stalled_leader_is_listed_from_its_start_and_counts_as_no_failure() {
         for _ in 0..3 {
             server.run(["put", record, "stalled 1700000000000"]);
             assert_eq!(listed(&server, "problems report"), ["leader-stalled report"]);
-            assert!(output(&server, "problems report -w json").contains("1700000000000"));
+            assert!(
+                String::from_utf8_lossy(&server.run(["problems", "report", "-w", "json"]).stdout)
+                    .contains("1700000000000")
+            );
 
             server.run(["put", record, ""]);
             assert_eq!(listed(&server, "problems report"), [""; 0]);

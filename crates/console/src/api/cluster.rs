@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use folkmoot_client::{Client, ErrorKind};
-use folkmoot_proto::etcdserverpb::{AlarmMember, AlarmType, Member, MemberListRequest, StatusResponse};
+use folkmoot_diagnosis::{Cluster, MemberReport};
+use folkmoot_proto::etcdserverpb::{Member, MemberListRequest, StatusResponse};
 use futures_util::future::join_all;
 use futures_util::{Stream, StreamExt as _, stream};
 use serde::Deserialize;
@@ -12,7 +13,6 @@ use serde_json::{Value, json};
 
 use super::{Nothing, short};
 use crate::caller::{CONNECT_TIMEOUT, Caller, OWN_MEMBER};
-use crate::config::MemberState;
 use crate::error::{Error, Result};
 use crate::metrics;
 
@@ -96,35 +96,41 @@ fn responding(members: &[(Member, Result<Reached>)]) -> impl Iterator<Item = &Re
 }
 
 /// Classifies the result of [`reach`]. A failure with a certificate does not show that the member is down.
-fn state_of(reached: Result<Reached>) -> MemberState {
-    match reached {
-        Ok(reached) => MemberState::Up(reached.status),
-        Err(Error { code, message, .. })
-            if code == ErrorKind::Unavailable.code() && !message.contains("certificate") =>
-        {
-            MemberState::Down(message)
-        }
-        Err(error) => MemberState::Unknown(error.message),
-    }
+fn report_of((member, reached): (Member, Result<Reached>)) -> MemberReport {
+    let is_unknown = reached
+        .as_ref()
+        .is_err_and(|error| !error.is(ErrorKind::Unavailable) || error.message.contains("certificate"));
+    let status = reached.map(|reached| reached.status).map_err(|error| error.message);
+    MemberReport { is_unknown, ..MemberReport::new(member, status) }
+}
+
+/// Returns the facts about all members, as the console finds them.
+pub(super) async fn facts(caller: &Caller) -> Result<Cluster> {
+    let members = members(caller).await?;
+    Ok(Cluster::new(members.into_iter().map(report_of).collect()))
 }
 
 fn hex(id: u64) -> String {
     format!("{id:x}")
 }
 
-fn describe(member: &Member, state: &MemberState) -> Value {
-    let (state, reason, status) = match state {
-        MemberState::Up(status) => ("up", "", Some(status)),
-        MemberState::Down(reason) => ("down", &**reason, None),
-        MemberState::Unknown(reason) => ("unknown", &**reason, None),
+fn describe(report: &MemberReport) -> Value {
+    let member = &report.member;
+    let state = match report.status() {
+        Ok(_) => "up",
+        Err(_) if report.is_unknown => "unknown",
+        Err(_) => "down",
     };
+    let reason = report.status().err().unwrap_or_default();
 
-    let status = status.map(|status| {
+    let status = report.status().ok().map(|status| {
         json!({
             "version": status.version, "leader": hex(status.leader), "term": status.raft_term,
             "index": status.raft_index, "applied_index": status.raft_applied_index,
             "revision": status.header.map_or(0, |header| header.revision),
             "size_bytes": status.db_size, "quota_bytes": status.db_size_quota,
+            "disk_free_bytes": report.diagnostics().map(|diagnostics| diagnostics.disk_free_bytes),
+            "disk_reserved_bytes": report.diagnostics().map(|diagnostics| diagnostics.disk_reserved_bytes),
         })
     });
     let role = match member {
@@ -140,39 +146,17 @@ fn describe(member: &Member, state: &MemberState) -> Value {
     })
 }
 
-/// Parses `memberID:1 alarm:NOSPACE`.
-fn alarm_of(error: &str) -> Option<AlarmMember> {
-    let field = |name| error.split_whitespace().find_map(|word| word.strip_prefix(name));
-    let alarm = AlarmType::from_str_name(field("alarm:")?)?.into();
-    let member_id = field("memberID:").unwrap_or("0").parse().ok()?;
-    Some(AlarmMember { member_id, alarm })
-}
-
-/// Returns each alarm that one of the statuses reports. Unlike the call for the alarms, the status needs no quorum.
-pub fn active_alarms<'a>(statuses: impl Iterator<Item = &'a StatusResponse>) -> Vec<AlarmMember> {
-    let errors = statuses.flat_map(|status| &status.errors);
-    let mut alarms = Vec::from_iter(errors.filter_map(|error| alarm_of(error)));
-
-    alarms.sort_by_key(|alarm| (alarm.member_id, alarm.alarm));
-    alarms.dedup();
-    alarms
-}
-
-/// Returns the members with their state, the active alarms, and the advice of `folkmoot inspect`.
+/// Returns the members with their state, and the active alarms.
 pub async fn status(caller: &Caller, _: Nothing) -> Result<Value> {
-    let members = members(caller).await?;
-    let alarms = active_alarms(responding(&members).map(|reached| &reached.status));
-
-    let members = Vec::from_iter(members.into_iter().map(|(member, reached)| (member, state_of(reached))));
-    let advice = (caller.shared.config.advise)(&members);
+    let cluster = facts(caller).await?;
+    let alarms = cluster.alarms();
 
     let alarms = alarms
         .iter()
         .map(|alarm| json!({ "member": hex(alarm.member_id), "kind": alarm.alarm().as_str_name() }));
     Ok(json!({
-        "members": Value::from_iter(members.iter().map(|(member, state)| describe(member, state))),
+        "members": Value::from_iter(cluster.members.iter().map(describe)),
         "alarms": Value::from_iter(alarms),
-        "advice": advice,
     }))
 }
 

@@ -27,7 +27,6 @@ use hyper::body::Frame;
 use tokio::time::timeout;
 use tonic::body::Body;
 
-pub use self::cluster::active_alarms;
 use crate::caller::{Caller, Login};
 use crate::error::{Error, Result};
 use crate::permits::{Class, Permit, QUEUE_TIMEOUT};

@@ -1,7 +1,9 @@
-//! The problems of the applications, as `folkmoot-oncall` finds them, and their dismissal.
+//! The problems of the cluster and its applications, as `folkmoot-oncall` finds them, and their dismissal.
+
+use std::time::Duration;
 
 use folkmoot_client::CATALOG_PREFIX;
-use folkmoot_oncall::problems::{Problem, ProblemKind, Severity, Survey};
+use folkmoot_oncall::problems::{Problem, ProblemKind, Severity, Survey, with_cluster};
 use folkmoot_oncall::{Scope, Subject, notes};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -13,6 +15,8 @@ use crate::large_registry::SURVEY_TIMEOUT;
 use crate::scan::Readable;
 
 const PROBLEMS_MAX: usize = 2000;
+/// Together with [`SURVEY_TIMEOUT`], this stays below the timeout of a call.
+const CLUSTER_TIMEOUT: Duration = Duration::from_secs(6);
 
 #[derive(Deserialize)]
 pub struct List {
@@ -40,15 +44,26 @@ pub async fn list(caller: &Caller, List { prefix, without_services, readable }: 
     let scope = Scope::from_ranges(Range::union(ranges).iter().map(Range::keys));
 
     let store = caller.store()?;
-    let deadline = Instant::now() + SURVEY_TIMEOUT;
     let mut is_loading = false;
-    let mut problems = if without_services {
-        Survey::new(store, scope).only_services(&[]).problems_until(deadline).await?
-    } else if let Some((problems, services)) = caller.shared.large_registry.survey(&store, &scope).await? {
-        is_loading = services.is_reading();
-        problems
+    let applications = async {
+        let deadline = Instant::now() + SURVEY_TIMEOUT;
+        if without_services {
+            Survey::new(store.clone(), scope).only_services(&[]).problems_until(deadline).await
+        } else if let Some((problems, services)) = caller.shared.large_registry.survey(&store, &scope).await?
+        {
+            is_loading = services.is_reading();
+            Ok(problems)
+        } else {
+            Survey::new(store.clone(), scope).problems_until(deadline).await
+        }
+    };
+
+    let is_whole_list = prefix.is_empty() && !without_services;
+    let mut problems = if is_whole_list {
+        let query_members = async { super::cluster::facts(caller).await.map_err(|error| error.message) };
+        with_cluster(&store, Instant::now() + CLUSTER_TIMEOUT, query_members, Box::pin(applications)).await?
     } else {
-        Survey::new(store, scope).problems_until(deadline).await?
+        applications.await?
     };
 
     let omitted = problems.len().saturating_sub(PROBLEMS_MAX);

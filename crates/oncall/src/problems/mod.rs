@@ -19,6 +19,7 @@ use crate::notes::Notes;
 use crate::scope::Scope;
 use crate::subject::Subject;
 
+mod cluster;
 mod elections;
 mod horizon;
 mod incidents;
@@ -33,6 +34,7 @@ mod shards;
 mod tracked;
 
 pub use crate::problem::{Problem, ProblemKind, Severity};
+pub use cluster::{or_unchecked, with_cluster};
 pub use queues::QueueDepth;
 pub use services::Services;
 
@@ -204,7 +206,7 @@ impl Survey {
         let Self { client, scope, service_scope, cache, .. } = self;
         let Some(key) = scope.any_key() else { return Ok(Vec::new()) };
         let revision = match current_revision(client, &key, deadline).await {
-            // The scope of a certificate or a token is a guess.
+            // On etcd, the scope of a certificate or a token is a guess.
             Err(error) if error.kind() == ErrorKind::PermissionDenied => {
                 let cause = format!("Applications were not checked: {}", error.message());
                 return Ok(vec![Problem::unchecked(cause)]);

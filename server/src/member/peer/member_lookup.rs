@@ -132,6 +132,8 @@ pub(super) async fn exchange_urls(peers: Peers, me: MemberId, mut events: mpsc::
     while let Some(event) = events.recv().await {
         match event {
             UrlEvent::Connected(peer) => {
+                // A peer that has just started shouldn't show an empty list of problems until the next round.
+                peers.send_status(peer);
                 if let Some(own_member) = peers.address_book.all().iter().find(|member| member.id == me) {
                     let text = own_member.urls.join("\n");
                     let message = [&[URLS_KIND], text.as_bytes()].concat();

@@ -12,6 +12,7 @@ mod newcomer;
 mod repair_message;
 mod scrub_message;
 mod snapshots;
+mod statuses;
 mod turns;
 
 use std::sync::Arc;
@@ -48,6 +49,7 @@ pub use newcomer::{Response, query_others, serve_as_newcomer, wait_for_contacts}
 pub use repair_message::{PeerHealth, RepairMessage};
 pub use scrub_message::ScrubMessage;
 pub use snapshots::SnapshotTable;
+use statuses::Statuses;
 use turns::Turns;
 
 /// Sends messages and snapshots to the other members.
@@ -58,6 +60,7 @@ pub struct Peers {
     address_book: Arc<AddressBook>,
     heartbeats: Arc<Heartbeats>,
     turns: Arc<Turns>,
+    statuses: Arc<Statuses>,
     disks: Arc<KnownDisks>,
     metrics: Arc<Metrics>,
 }
@@ -161,7 +164,9 @@ pub fn start(setup: PeersSetup, fatal_handler: &FatalHandler) -> Result<(Peers, 
     let (unknown_members, unknown_members_seen) = watch::channel(None);
     let (url_events, received_url_events) = mpsc::channel(URL_EVENTS_MAX);
     let turns = Arc::new(Turns::default());
+    let statuses = Arc::new(Statuses::default());
     let events = Events {
+        statuses: Arc::clone(&statuses),
         turns: Arc::clone(&turns),
         url_events,
         unknown_members,
@@ -206,6 +211,7 @@ pub fn start(setup: PeersSetup, fatal_handler: &FatalHandler) -> Result<(Peers, 
         address_book: Arc::default(),
         heartbeats: Arc::default(),
         turns,
+        statuses,
         disks,
         metrics,
     };
@@ -289,6 +295,7 @@ fn describe(me: Identity, published: &Published, disks: &KnownDisks, token: Stri
 /// Passes the events of the transport to the parts of the member that handle them.
 struct Events {
     turns: Arc<Turns>,
+    statuses: Arc<Statuses>,
     url_events: mpsc::Sender<UrlEvent>,
     hash_messages: mpsc::Sender<(MemberId, HashMessage)>,
     scrub_messages: mpsc::Sender<(MemberId, ScrubMessage)>,
@@ -385,7 +392,7 @@ impl Events {
             return Flow::Continue;
         }
         let was_turn_message = self.turns.receive(from, &bytes);
-        if was_turn_message {
+        if was_turn_message || self.statuses.receive(from, &bytes) {
             return Flow::Continue;
         }
         if let Some(event) = UrlEvent::decode(from, &bytes) {
@@ -437,6 +444,18 @@ impl Peers {
     /// Returns the order in which the members do work that blocks their databases.
     pub fn turns(&self) -> &Turns {
         &self.turns
+    }
+
+    /// Returns the latest status of each member.
+    pub fn statuses(&self) -> &Statuses {
+        &self.statuses
+    }
+
+    /// Sends this member's latest status to another one.
+    pub fn send_status(&self, to: MemberId) {
+        if let Some(message) = self.statuses.message() {
+            self.send(to, message);
+        }
     }
 
     /// Sends a snapshot of the engine. The outcome is reported to the core thread through its inbox.

@@ -14,6 +14,7 @@ use folkmoot_core::format::newest_entry_format;
 use folkmoot_core::node::Input;
 use folkmoot_core::types::MemberId;
 use folkmoot_core::wal::LogPoint;
+use folkmoot_diagnosis::text::describe_repair;
 use folkmoot_proto::etcdserverpb::damage_status::Repair;
 use folkmoot_storage::{DamagedPart, StorageError, store};
 use tokio::sync::mpsc::{self, Receiver};
@@ -298,28 +299,4 @@ fn replace_log(
         "set aside the damaged write-ahead log, and started a new one"
     );
     Ok(())
-}
-
-/// Returns the state of a repair, and what an operator should do about it.
-pub fn describe_repair(repair: Repair) -> &'static str {
-    match repair {
-        Repair::NoMajority => "the repair waits until a majority of the voters is reachable and intact",
-        Repair::Disabled => {
-            "automatic repair is off: check the disk, then restart the member with --auto-repair=true, or disarm its \
-             CORRUPT alarm if it has one"
-        }
-        Repair::Repeated => {
-            "this is the second damage within a day, so the disk is probably failing: replace the member, or delete \
-             member/repaired in its data directory to permit another repair"
-        }
-        Repair::MixedVersions => {
-            "the repair waits until all members run the same version: finish the upgrade"
-        }
-        Repair::Queued => "the repair waits for another member, which is damaged too or does not reply",
-        Repair::NeedsAllVoters => {
-            "the repair of the log waits until all other voters follow one leader: start any that are down, or replace \
-             this member if one is gone or has lost its log too"
-        }
-        Repair::Running => "the member is repairing itself with the leader's data: check its disk",
-    }
 }

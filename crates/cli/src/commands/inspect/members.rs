@@ -1,25 +1,22 @@
 //! Queries each member directly for its status, key count, hash and clients.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use folkmoot_client::{Client, ClientActivity, ErrorKind, Get, Keys};
-use folkmoot_console::MemberState;
+use folkmoot_diagnosis::{Cluster, MemberReport, Stray};
 use folkmoot_proto::etcdserverpb::{
-    AlarmRequest, Diagnostics, HashKvRequest, HashKvResponse, Member, MemberListRequest, MemberListResponse,
-    StatusResponse,
+    AlarmRequest, HashKvRequest, Member, MemberListRequest, MemberListResponse, StatusResponse,
 };
 use futures_util::FutureExt as _;
 use futures_util::future::{LocalBoxFuture, Shared, join_all, select_ok};
 use tokio::time::Instant;
 
-use super::checks::Cluster;
 use super::{before, reason, waiting};
 use crate::commands::endpoint::{Scope, endpoints};
 use crate::context::Context;
 use crate::failure::{Failure, Result};
 
-type Finding<T> = std::result::Result<T, String>;
 type Contact = std::result::Result<ReachableMember, Unreached>;
 
 /// A request for the status at one of `--endpoints`.
@@ -30,35 +27,25 @@ const HEAD_START: Duration = Duration::from_millis(250);
 /// Time after which a member that is behind is asked again how far it has come.
 const ADVANCE_WITHIN: Duration = Duration::from_millis(500);
 
-/// A member and its responses.
-pub struct MemberReport {
-    /// Its entry in the member list.
-    pub member: Member,
-    /// The connection, or the reason why there is none.
-    reached: Finding<ReachableMember>,
-    /// Number of keys at the revision at which all members are compared.
-    pub keys: Finding<i64>,
-    /// Hash of the history up to that revision. `None` if it was not requested.
-    pub hash: Option<Finding<HashKvResponse>>,
-    /// Whether a request through it has passed the quorum. `None` if none was sent.
-    pub probe: Option<Finding<()>>,
-    /// Its busiest clients. Empty if the member runs etcd, or if the user lacks the role `root`.
-    pub clients: Vec<ClientActivity>,
-    /// Whether it could not be queried from here, and so must not count as failed.
-    pub is_unknown: bool,
-    /// Whether it was far behind, and has applied more of the log since.
-    pub is_advancing: bool,
-    /// Whether its process is waiting to start, and has sent the reason instead of a status.
-    pub is_waiting: bool,
+/// A connection to each member that responds, by its id.
+pub struct Connections(BTreeMap<u64, Client>);
+
+impl Connections {
+    /// Returns a client for this member alone, if it has responded and serves clients.
+    pub fn to(&self, member: &MemberReport) -> Option<&Client> {
+        self.0.get(&member.member.id).filter(|_| !member.is_quarantined())
+    }
 }
+
+/// The busiest clients of each member, in the members' order. Empty on etcd, or if the user lacks the role `root`.
+pub type Activities = Vec<Vec<ClientActivity>>;
 
 /// A member that responds.
 #[derive(Clone)]
 struct ReachableMember {
     endpoint: String,
     status: StatusResponse,
-    /// `None` if the status comes from elsewhere.
-    client: Option<Client>,
+    client: Client,
 }
 
 /// The reason why an endpoint returns no status.
@@ -75,93 +62,12 @@ impl From<Failure> for Unreached {
     }
 }
 
-impl MemberReport {
-    fn new(member: Member, reached: Finding<ReachableMember>) -> Self {
-        Self {
-            member,
-            reached,
-            keys: Err("not requested".into()),
-            hash: None,
-            probe: None,
-            clients: Vec::new(),
-            is_unknown: false,
-            is_advancing: false,
-            is_waiting: false,
-        }
-    }
-
-    /// Converts a finding of the console.
-    pub fn of_state(member: Member, state: MemberState) -> Self {
-        let is_unknown = matches!(state, MemberState::Unknown(_));
-        let endpoint = member.client_urls.join(",");
-        let reached = match state {
-            MemberState::Up(status) => Ok(ReachableMember { endpoint, status, client: None }),
-            MemberState::Down(reason) | MemberState::Unknown(reason) => Err(reason),
-        };
-        Self { is_unknown, ..Self::new(member, reached) }
-    }
-
-    /// Returns the status of the member, or the reason why it does not respond.
-    pub fn status(&self) -> std::result::Result<&StatusResponse, &str> {
-        self.reached.as_ref().map(|reached| &reached.status).map_err(String::as_str)
-    }
-
-    /// Returns the facts that only Folkmoot reports.
-    pub fn diagnostics(&self) -> Option<&Diagnostics> {
-        self.status().ok()?.diagnostics.as_ref()
-    }
-
-    /// Returns whether the member serves no clients because of damage. Its revision and its indexes then mean nothing.
-    pub fn is_quarantined(&self) -> bool {
-        self.diagnostics().is_some_and(|diagnostics| diagnostics.corrupt)
-    }
-
-    /// Returns a client for this member alone, if it has responded and serves clients.
-    pub fn client(&self) -> Option<&Client> {
-        self.reached.as_ref().ok()?.client.as_ref().filter(|_| !self.is_quarantined())
-    }
-
-    /// Returns whether the member counts for the quorum.
-    pub fn is_voter(&self) -> bool {
-        !self.member.is_learner && !self.member.is_observer
-    }
-
-    /// Returns whether a request through this member has just passed the quorum.
-    pub fn commits(&self) -> bool {
-        matches!(self.probe, Some(Ok(())))
-    }
-
-    /// Returns the endpoint at which the member responded, or else the URLs that it advertises.
-    pub fn endpoint(&self) -> String {
-        match &self.reached {
-            Ok(reached) => reached.endpoint.clone(),
-            Err(_) => self.member.client_urls.join(","),
-        }
-    }
-
-    /// Returns the name, or the id of a member that has not published a name yet.
-    pub fn label(&self) -> String {
-        match self.member.name.as_str() {
-            "" => format!("{:x}", self.member.id),
-            name => name.to_owned(),
-        }
-    }
-}
-
-/// An endpoint of the command line at which no member of the cluster responds.
-pub enum Stray {
-    /// It does not respond.
-    Silent { endpoint: String, reason: String },
-    /// It belongs to another cluster, or to a member that is not in the list.
-    Foreign { endpoint: String },
-}
-
 /// Requests the member list and the status of all members. All requests overlap, so hanging members delay the result
 /// only until `deadline`, and take no time from the others.
 ///
 /// # Errors
 /// No endpoint returns the member list, or an endpoint is invalid.
-pub async fn reach(context: &Context, deadline: Instant) -> Result<Cluster> {
+pub async fn reach(context: &Context, deadline: Instant) -> Result<(Cluster, Connections)> {
     let given = before(deadline, endpoints(context, Scope::Given)).await?;
     let attempts: Vec<Attempt<'_>> =
         given.iter().map(|endpoint| connect(context, endpoint, deadline).boxed_local().shared()).collect();
@@ -177,11 +83,15 @@ pub async fn reach(context: &Context, deadline: Instant) -> Result<Cluster> {
     let members = list.members.into_iter().map(async |member| {
         let reached = reach_member(context, cluster_id, &member, &attempts, deadline).await;
         let is_waiting = reached.as_ref().is_err_and(|unreached| unreached.is_waiting);
-        let reached = reached.map_err(|unreached| reason(unreached.failure));
-        MemberReport { is_waiting, ..MemberReport::new(member, reached) }
+        let reached_at = reached.as_ref().ok().map(|reached| reached.endpoint.clone());
+        let connection = reached.as_ref().ok().map(|reached| (member.id, reached.client.clone()));
+        let status = reached.map(|reached| reached.status).map_err(|unreached| reason(unreached.failure));
+        (MemberReport { is_waiting, reached_at, ..MemberReport::new(member, status) }, connection)
     });
     let (members, responses) = tokio::join!(join_all(members), join_all(attempts.clone()));
 
+    let (members, connections): (Vec<_>, Vec<_>) = members.into_iter().unzip();
+    let connections = Connections(connections.into_iter().flatten().collect());
     let mut cluster = Cluster::new(members);
     for (endpoint, response) in given.iter().cloned().zip(responses) {
         match response.map_err(|unreached| unreached.failure) {
@@ -192,7 +102,7 @@ pub async fn reach(context: &Context, deadline: Instant) -> Result<Cluster> {
             Err(failure) => cluster.strays.push(Stray::Silent { endpoint, reason: reason(failure) }),
         }
     }
-    Ok(cluster)
+    Ok((cluster, connections))
 }
 
 /// Explains why no endpoint has returned the member list. `last` is the failure that came last.
@@ -216,7 +126,7 @@ fn nothing_checked(context: &Context, attempts: &[Attempt<'_>], last: &Failure) 
 
 async fn member_list(attempt: Attempt<'_>, deadline: Instant) -> Result<MemberListResponse> {
     let reached = attempt.await.map_err(|unreached| unreached.failure)?;
-    let client = reached.client.expect("has connected");
+    let client = reached.client;
     // A serializable read also works without a leader.
     before(deadline, client.messages().member_list(MemberListRequest { linearizable: false })).await
 }
@@ -295,13 +205,13 @@ async fn status_out_of_service(context: &Context, endpoint: &str) -> Option<Reac
     let client = options.store().await.ok()?;
     let status = client.messages().status_with_real_version(endpoint).await.ok()?;
     let is_out = !status.diagnostics.as_ref()?.out_of_service.is_empty();
-    is_out.then(|| ReachableMember { endpoint: endpoint.to_owned(), status, client: Some(client) })
+    is_out.then(|| ReachableMember { endpoint: endpoint.to_owned(), status, client })
 }
 
 async fn request_status(context: &Context, endpoint: &str) -> Result<ReachableMember> {
     let client = context.member(endpoint).await?;
     let status = client.messages().status_with_real_version(endpoint).await?;
-    Ok(ReachableMember { endpoint: endpoint.to_owned(), status, client: Some(client) })
+    Ok(ReachableMember { endpoint: endpoint.to_owned(), status, client })
 }
 
 impl ReachableMember {
@@ -315,21 +225,36 @@ impl ReachableMember {
 
 /// Probes every reachable member, and queries its key count at `revision` and its busiest clients. If `with_hash` is
 /// set, also requests the hash of its history up to `revision`.
-pub async fn examine(cluster: &mut Cluster, revision: i64, with_hash: bool, deadline: Instant) {
+pub async fn examine(
+    cluster: &mut Cluster,
+    connections: &Connections,
+    revision: i64,
+    with_hash: bool,
+    deadline: Instant,
+) -> Activities {
     let behind = Vec::from_iter(cluster.members.iter().map(|member| cluster.is_behind(member)));
     let examinations = cluster.members.iter_mut().zip(behind).map(|(member, is_behind)| async move {
-        let watched = member.reached.as_ref().ok().filter(|_| is_behind).cloned();
-        let (is_advancing, ()) =
-            tokio::join!(advances(watched, deadline), member.read_state(revision, with_hash, deadline));
+        let Some(client) = connections.0.get(&member.member.id).cloned() else { return Vec::new() };
+        let Ok(status) = member.status.clone() else { return Vec::new() };
+        let reached = ReachableMember { endpoint: member.endpoint(), status, client };
+
+        let watched = is_behind.then(|| reached.clone());
+        let (is_advancing, clients) = tokio::join!(
+            advances(watched, deadline),
+            read_state(member, &reached, revision, with_hash, deadline)
+        );
         member.is_advancing = is_advancing;
+        clients
     });
-    join_all(examinations).await;
+    join_all(examinations).await
 }
 
 /// Updates the status of the members that have found damage since they reported it.
-pub async fn look_for_new_damage(cluster: &mut Cluster, deadline: Instant) {
+pub async fn look_for_new_damage(cluster: &mut Cluster, connections: &Connections, deadline: Instant) {
     let requests = cluster.members.iter_mut().map(|member| async move {
-        let Ok(ReachableMember { endpoint, status, client: Some(client) }) = &mut member.reached else {
+        let endpoint = &member.endpoint();
+        let Some(client) = connections.0.get(&member.member.id) else { return };
+        let Ok(status) = &mut member.status else {
             return;
         };
         let Ok(later) = before(deadline, client.messages().status_with_real_version(endpoint)).await else {
@@ -348,7 +273,7 @@ pub async fn look_for_new_damage(cluster: &mut Cluster, deadline: Instant) {
 
 /// Returns whether a member applies more of the log within [`ADVANCE_WITHIN`].
 async fn advances(member: Option<ReachableMember>, deadline: Instant) -> bool {
-    let Some(ReachableMember { endpoint, status, client: Some(client) }) = member else { return false };
+    let Some(ReachableMember { endpoint, status, client }) = member else { return false };
     let later = async {
         tokio::time::sleep(ADVANCE_WITHIN).await;
         client.messages().status_with_real_version(&endpoint).await
@@ -368,43 +293,41 @@ async fn probe(client: &Client) -> folkmoot_client::Result<()> {
     }
 }
 
-impl MemberReport {
-    /// Fills in `probe`, `keys`, `hash` and `clients`. Does nothing for a member without a connection.
-    async fn read_state(&mut self, revision: i64, with_hash: bool, deadline: Instant) {
-        if self.is_quarantined() {
-            self.keys = Err("damaged".into());
-            return;
+/// Fills in `probe`, `keys` and `hash`, and returns the busiest clients.
+async fn read_state(
+    member: &mut MemberReport,
+    reached: &ReachableMember,
+    revision: i64,
+    with_hash: bool,
+    deadline: Instant,
+) -> Vec<ClientActivity> {
+    if member.is_quarantined() {
+        member.keys = Err("damaged".into());
+        return Vec::new();
+    }
+
+    let ReachableMember { endpoint, status, client } = reached;
+    let all = Get::new(Keys::all()).count_only().serializable().at_revision(revision);
+    let keys = before(deadline, client.get(all).into_future());
+    let clients = before(deadline, client.top(endpoint, Duration::ZERO));
+
+    // A learner serves neither call, and the client would repeat them until the deadline.
+    let hash = async {
+        if !with_hash || status.is_learner {
+            return None;
         }
+        Some(before(deadline, client.messages().hash_kv(endpoint, HashKvRequest { revision })).await)
+    };
+    let probe = async {
+        if status.is_learner {
+            return None;
+        }
+        Some(before(deadline, probe(client)).await)
+    };
 
-        let Ok(ReachableMember { endpoint, status, client: Some(client) }) = &self.reached else { return };
-        let all = Get::new(Keys::all()).count_only().serializable().at_revision(revision);
-        let keys = before(deadline, client.get(all).into_future());
-        let clients = before(deadline, client.top(endpoint, Duration::ZERO));
-
-        // A learner serves neither call, and the client would repeat them until the deadline.
-        let hash = async {
-            if !with_hash || status.is_learner {
-                return None;
-            }
-            Some(before(deadline, client.messages().hash_kv(endpoint, HashKvRequest { revision })).await)
-        };
-        let probe = async {
-            if status.is_learner {
-                return None;
-            }
-            Some(before(deadline, probe(client)).await)
-        };
-
-        let (probe, keys, hash, clients) = tokio::join!(probe, keys, hash, clients);
-        self.probe = probe.map(|probe| probe.map_err(reason));
-        self.keys = keys.map(|response| response.count).map_err(reason);
-        self.hash = hash.map(|hash| hash.map_err(reason));
-        self.clients = clients.unwrap_or_default().clients;
-    }
-
-    /// Returns the status of a member that has responded, so that a test can make it sick.
-    #[cfg(test)]
-    pub fn status_mut(&mut self) -> &mut StatusResponse {
-        &mut self.reached.as_mut().expect("has responded").status
-    }
+    let (probe, keys, hash, clients) = tokio::join!(probe, keys, hash, clients);
+    member.probe = probe.map(|probe| probe.map_err(reason));
+    member.keys = keys.map(|response| response.count).map_err(reason);
+    member.hash = hash.map(|hash| hash.map_err(reason));
+    clients.unwrap_or_default().clients
 }

@@ -1,19 +1,13 @@
 //! `inspect`: the state of a cluster on one page, and what needs attention.
 //!
-//! `members` collects facts until a deadline, `checks` turns them into `advice`, and `report` prints both.
-//!
-//! Invariants:
-//! - A fact that a check needs and lacks is a problem, unless a flag has excluded the check.
-//! - The first command of each piece of advice changes neither keys, members nor alarms.
-//! - No advice treats a member as lost while there is evidence that it is running.
-//! - While nothing commits, the only change that advice offers is the one that restores a quorum.
+//! `members` collects facts until a deadline, `folkmoot-diagnosis` turns them into advice, and `report` prints both.
 
 use std::time::Duration;
 
 use clap::Args;
-use folkmoot_console::MemberState;
+use folkmoot_diagnosis::{Advice, Check, Cluster, FirstStep, MemberReport, Verdict};
 use folkmoot_oncall::problems::Problem;
-use folkmoot_proto::etcdserverpb::{Member, MemberListRequest};
+use folkmoot_proto::etcdserverpb::{CertificateExpiry, MemberListRequest};
 use folkmoot_tls::Expiry;
 use tokio::time::Instant;
 
@@ -21,16 +15,11 @@ use crate::context::Context;
 use crate::failure::{Failure, Result};
 use crate::values::duration;
 
-mod advice;
-mod checks;
 mod members;
 mod report;
 mod sample;
 mod waiting;
 
-use advice::{Advice, Check, FirstStep, Verdict};
-use checks::Cluster;
-pub(super) use members::MemberReport;
 use sample::Sample;
 
 /// Part of `--command-timeout` in which members must report their status: 2 s by default.
@@ -88,6 +77,7 @@ pub struct InspectArgs {
 /// The findings of one run.
 struct Report {
     cluster: Cluster,
+    clients: members::Activities,
     /// Space that the keys take, or the reason why they could not be read.
     sample: std::result::Result<Sample, String>,
     /// Whether `--no-hash` has excluded the comparison of the data.
@@ -100,18 +90,21 @@ struct Report {
 impl InspectArgs {
     pub(super) async fn run(self, context: &Context) -> Result<()> {
         let deadline = deadline_at(context, REQUESTS_SHARE);
-        let mut cluster = members::reach(context, deadline_at(context, STATUS_SHARE)).await?;
+        let (mut cluster, connections) = members::reach(context, deadline_at(context, STATUS_SHARE)).await?;
         if let Some(warning) = self.expiry_warning {
             cluster.expiry_warning = warning;
         }
         cluster.own_authority = own_authority(context);
 
         let revision = cluster.revision();
-        let connected = cluster.members.iter().filter(|member| member.client().is_some());
-        let reader =
-            connected.min_by_key(|member| cluster.is_behind(member)).and_then(MemberReport::client).cloned();
+        let connected = cluster.members.iter().filter(|member| connections.to(member).is_some());
+        let reader = connected
+            .min_by_key(|member| cluster.is_behind(member))
+            .and_then(|member| connections.to(member))
+            .cloned();
         // The survey needs a quorum, which another member that responds may lack.
-        let surveyor = cluster.leader().and_then(MemberReport::client).or(reader.as_ref()).cloned();
+        let surveyor =
+            cluster.leader().and_then(|member| connections.to(member)).or(reader.as_ref()).cloned();
         let sampling = async {
             let limit = self.max_time.map_or(deadline, |time| deadline.max(Instant::now() + time));
             let sample = self.sample(reader, revision, deadline).await;
@@ -119,15 +112,16 @@ impl InspectArgs {
             let has_timed_out = sample.is_err() && Instant::now() >= limit;
             (sample, has_timed_out)
         };
-        let ((), (sample, has_timed_out), problems) = tokio::join!(
-            members::examine(&mut cluster, revision, !self.no_hash, deadline),
+        let (clients, (sample, has_timed_out), problems) = tokio::join!(
+            members::examine(&mut cluster, &connections, revision, !self.no_hash, deadline),
             sampling,
             problems_of_applications(surveyor, deadline),
         );
 
         // These reads may be the first to meet damaged data.
         if sample.is_err() || cluster.members.iter().any(|member| matches!(member.hash, Some(Err(_)))) {
-            members::look_for_new_damage(&mut cluster, deadline_at(context, RECHECK_SHARE)).await;
+            members::look_for_new_damage(&mut cluster, &connections, deadline_at(context, RECHECK_SHARE))
+                .await;
         }
 
         let mut advice = cluster.advice();
@@ -138,7 +132,7 @@ impl InspectArgs {
         }
 
         let sample = sample.map_err(reason);
-        let report = Report { cluster, sample, skips_hashes: self.no_hash, advice, problems };
+        let report = Report { cluster, clients, sample, skips_hashes: self.no_hash, advice, problems };
         context.printer.print(|| report.text(context.printer, self.top), || report.document(self.top))?;
         match Verdict::of(&report.advice) {
             Verdict::Sound if self.fail_on_problems && !report.problems.is_empty() => {
@@ -184,23 +178,17 @@ fn deadline_at(context: &Context, share: f64) -> Instant {
 
 /// Returns the first authority in `--cacert` to expire; `None` without that flag. The members cannot always report it:
 /// one that verifies no clients has no copy of the authority that has signed its certificate.
-fn own_authority(context: &Context) -> std::result::Result<Option<Expiry>, String> {
-    match context.connect.tls.as_ref().and_then(|tls| tls.authorities.as_ref()) {
-        Some(path) => Expiry::of_authorities(path).map_err(|error| error.to_string()),
-        None => Ok(None),
-    }
-}
-
-/// Returns the problems that follow from the status of the members alone, for the console.
-pub fn advise(members: &[(Member, MemberState)]) -> Vec<serde_json::Value> {
-    let members = members.iter().cloned().map(|(member, state)| MemberReport::of_state(member, state));
-    let all = Cluster::new(members.collect()).advice();
-    all.iter().filter(|advice| !advice.is_hint()).map(Advice::document).collect()
+fn own_authority(context: &Context) -> std::result::Result<Option<CertificateExpiry>, String> {
+    let Some(path) = context.connect.tls.as_ref().and_then(|tls| tls.authorities.as_ref()) else {
+        return Ok(None);
+    };
+    let expiry = Expiry::of_authorities(path).map_err(|error| error.to_string())?;
+    Ok(expiry.map(|Expiry { subject, time_seconds }| CertificateExpiry { subject, time_seconds }))
 }
 
 /// Returns all members, each with its status or with the reason why it does not respond.
 pub(super) async fn all_members(context: &Context) -> Result<Vec<MemberReport>> {
-    let cluster = members::reach(context, deadline_at(context, STATUS_SHARE)).await?;
+    let (cluster, _) = members::reach(context, deadline_at(context, STATUS_SHARE)).await?;
     Ok(cluster.members)
 }
 
@@ -209,7 +197,7 @@ pub(super) async fn leader(context: &Context) -> Result<(String, folkmoot_client
     // This linearizable request waits for the end of an election.
     context.store().await?.messages().member_list(MemberListRequest { linearizable: true }).await?;
 
-    let cluster = members::reach(context, deadline_at(context, REQUESTS_SHARE)).await?;
+    let (cluster, _) = members::reach(context, deadline_at(context, REQUESTS_SHARE)).await?;
     let leader =
         cluster.leader().ok_or_else(|| Failure::new("leader does not respond: add it to --endpoints"))?;
     let endpoint = leader.endpoint();

@@ -1,13 +1,12 @@
 //! The findings as text and as JSON.
 
 use folkmoot_client::ClientActivity;
+use folkmoot_diagnosis::{Advice, MemberReport, Verdict};
 use folkmoot_oncall::problems::{Problem, ProblemKind};
 use folkmoot_proto::etcdserverpb::{BackupStatus, SnapshotTransfer, StatusResponse};
 use serde_json::{Value, json as value};
 
 use super::Report;
-use super::advice::{Advice, Verdict};
-use super::members::MemberReport;
 use super::sample::{Sample, Usage};
 use crate::output::{Printer, json, list, plain};
 use crate::words::quote;
@@ -108,7 +107,7 @@ impl Report {
     pub fn document(&self, top: usize) -> Value {
         let last_index = self.cluster.last_index();
         let (hints, problems): (Vec<_>, Vec<_>) = self.advice.iter().partition(|advice| advice.is_hint());
-        let of_store = problems.iter().copied().map(Advice::problem_document);
+        let of_store = problems.iter().map(|advice| value!(Problem::of_cluster(&self.cluster.dated(advice))));
         let all_problems =
             Value::from_iter(of_store.chain(self.problems.iter().map(|problem| value!(problem))));
         value!({
@@ -140,8 +139,8 @@ impl Report {
     /// Returns the `top` clients by number of calls, across all members.
     fn busiest_clients(&self, top: usize) -> Vec<BusyClient<'_>> {
         let mut all = Vec::new();
-        for member in &self.cluster.members {
-            all.extend(member.clients.iter().map(|client| BusyClient { member, client }));
+        for (member, clients) in self.cluster.members.iter().zip(&self.clients) {
+            all.extend(clients.iter().map(|client| BusyClient { member, client }));
         }
 
         all.sort_by_key(|busy| std::cmp::Reverse(busy.client.calls));

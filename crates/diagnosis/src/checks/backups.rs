@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use folkmoot_proto::etcdserverpb::BackupSetup;
 
 use super::{Advice, Check, Cluster, FirstStep, MemberReport, labels};
-use crate::output::list;
+use crate::text;
 
 pub(super) fn check(cluster: &Cluster) -> Vec<Advice> {
     // A cluster without any destination has chosen to have no backups.
@@ -43,7 +43,7 @@ fn without_destination(cluster: &Cluster) -> impl Iterator<Item = Advice> {
         };
         let problem =
             format!("{} lacks --backup-to {effect}: restart it with the flag of the others", member.label());
-        Advice::new(Check::BackupSettings, problem, FirstStep::Snapshot(member.endpoint()))
+        Advice::new(Check::BackupSettings, problem, FirstStep::Snapshot(member.endpoint())).about(member)
     })
 }
 
@@ -83,8 +83,8 @@ fn not_saved(cluster: &Cluster) -> Option<Advice> {
         0 => "the leader has saved or found none yet".into(),
         _ => format!(
             "writes are saved up to {}, and the last full backup is from {}",
-            list::time(Some(backup.current_time_ms)),
-            list::time(Some(backup.full_time_ms))
+            text::time(backup.current_time_ms),
+            text::time(backup.full_time_ms)
         ),
     };
     if backup.failing && !super::data::is_intact(diagnostics) {

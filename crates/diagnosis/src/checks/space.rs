@@ -4,8 +4,7 @@ use folkmoot_proto::etcdserverpb::{Diagnostics, RefusedSnapshot, StatusResponse}
 
 use super::data::hashes;
 use super::{Advice, Check, Cluster, FirstStep, MemberReport, labels};
-use crate::commands::inspect::advice::shell_word;
-use crate::output::{list, plain};
+use crate::text;
 
 /// Database size, in percent of the quota, at which a problem is reported.
 const QUOTA_PERCENT: i64 = 80;
@@ -28,7 +27,7 @@ pub(super) fn check(cluster: &Cluster) -> Vec<Advice> {
             .or_else(|| full_disk(cluster, member))
             .or_else(|| low_disk(member))
             .or_else(|| no_room_for_snapshot(cluster, member));
-        all.extend(most_urgent);
+        all.extend(most_urgent.map(|advice| advice.about(member)));
     }
     for (member, status) in cluster.statuses() {
         all.extend(near_quota(member, status, cluster.revision()));
@@ -61,7 +60,7 @@ fn near_quota(member: &MemberReport, status: &StatusResponse, revision: i64) -> 
         "the database of {} uses {percent} % of its quota: free some space, or raise --quota-backend-bytes",
         member.label()
     );
-    let advice = Advice::new(Check::Quota, problem, FirstStep::Status(member.endpoint()));
+    let advice = Advice::new(Check::Quota, problem, FirstStep::Status(member.endpoint())).about(member);
     Some(advice.with_remedy(COMPACTION_CONDITION, free_space(revision)))
 }
 
@@ -108,16 +107,15 @@ fn full_disk(cluster: &Cluster, member: &MemberReport) -> Option<Advice> {
     }
 
     let effect = match member.diagnostics().filter(|diagnostics| !diagnostics.out_of_service.is_empty()) {
-        Some(diagnostics) => format!(
-            ", so it has served no clients since {}",
-            list::time(Some(diagnostics.out_of_service_since_ms))
-        ),
+        Some(diagnostics) => {
+            format!(", so it has served no clients since {}", text::time(diagnostics.out_of_service_since_ms))
+        }
         None => String::new(),
     };
     let action = match member.status() {
         Ok(status) if !has_large_database(member) => format!(
             "its database takes only {}, so find and delete the other files there",
-            plain::size(status.db_size.unsigned_abs())
+            text::size(status.db_size.unsigned_abs())
         ),
         _ if member.diagnostics().is_some_and(|diagnostics| diagnostics.repairs > 0) => {
             "enlarge it, or move other files away, such as the `damaged-*` and `set-aside-*` copies that repairs keep".into()
@@ -146,9 +144,9 @@ fn refuses_snapshot(cluster: &Cluster, member: &MemberReport) -> Option<Advice> 
         "{} has had no room for the leader's snapshot since {} (it needs {} free, and has {}): enlarge its disk, or \
          delete other files there; it then recovers by itself",
         member.label(),
-        list::time(Some(refused.since_ms)),
-        plain::size(refused.needed_bytes),
-        plain::size(refused.free_bytes)
+        text::time(refused.since_ms),
+        text::size(refused.needed_bytes),
+        text::size(refused.free_bytes)
     );
     Some(Advice::new(Check::DiskFull, problem, FirstStep::Status(member.endpoint())))
 }
@@ -164,7 +162,7 @@ fn no_room_for_snapshot(cluster: &Cluster, member: &MemberReport) -> Option<Advi
         "the disk of {} needs {} more to hold a snapshot beside its database, so the member may not recover from \
          damage or a long outage: enlarge it, or delete keys or other files",
         member.label(),
-        plain::size(shortfall_bytes)
+        text::size(shortfall_bytes)
     );
     Some(Advice::new(Check::Disk, problem, FirstStep::Status(member.endpoint())))
 }
@@ -180,8 +178,8 @@ fn low_disk(member: &MemberReport) -> Option<Advice> {
     let problem = format!(
         "the disk of {} has {} left, and counts as full at {}: free some space, or enlarge it",
         member.label(),
-        plain::size(diagnostics.disk_free_bytes),
-        plain::size(diagnostics.disk_reserved_bytes)
+        text::size(diagnostics.disk_free_bytes),
+        text::size(diagnostics.disk_reserved_bytes)
     );
     Some(Advice::new(Check::Disk, problem, FirstStep::Status(member.endpoint())))
 }
@@ -194,7 +192,7 @@ fn near_limits(member: &MemberReport, diagnostics: &Diagnostics) -> Vec<Advice> 
             "keys and leases fill the memory of {label}, so it rejects new ones: delete some, or raise \
              --max-memory-bytes"
         );
-        all.push(Advice::new(Check::MemoryFull, problem, FirstStep::Top));
+        all.push(Advice::new(Check::MemoryFull, problem, FirstStep::Top).about(member));
     }
 
     for usage in diagnostics.limits.iter().filter(|usage| usage.percent >= LIMIT_PERCENT) {
@@ -202,7 +200,7 @@ fn near_limits(member: &MemberReport, diagnostics: &Diagnostics) -> Vec<Advice> 
             "{label} uses {} % of its limit for {}: find the client that takes most, or raise {}",
             usage.percent, usage.name, usage.flag
         );
-        all.push(Advice::new(Check::Limit, problem, FirstStep::Top));
+        all.push(Advice::new(Check::Limit, problem, FirstStep::Top).about(member).with_item(&usage.name));
     }
     all
 }
@@ -214,10 +212,11 @@ fn fragmented(member: &MemberReport, status: &StatusResponse) -> Option<Advice> 
         return None;
     }
 
-    let unused = plain::size(unused.unsigned_abs());
+    let unused = text::size(unused.unsigned_abs());
     let problem = format!("{unused} of the database of {} are unused: defragment it", member.label());
-    let command = format!("folkmoot defrag --endpoints {}", shell_word(&member.endpoint()));
-    let advice = Advice::new(Check::Fragmentation, problem, FirstStep::Status(member.endpoint()));
+    let command = format!("folkmoot defrag --endpoints {}", text::shell_word(&member.endpoint()));
+    let advice =
+        Advice::new(Check::Fragmentation, problem, FirstStep::Status(member.endpoint())).about(member);
     Some(advice.with_remedy("If its disk may be busy for a while", command))
 }
 

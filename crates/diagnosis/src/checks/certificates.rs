@@ -3,7 +3,7 @@
 use folkmoot_proto::etcdserverpb::TlsStatus;
 
 use super::{Advice, Check, Cluster, FirstStep};
-use crate::output::list;
+use crate::text;
 
 /// Largest difference between the clocks of two members. Their statuses are taken up to a few seconds apart.
 const CLOCK_DIFFERENCE_MAX_MS: u64 = 60_000;
@@ -16,15 +16,16 @@ pub(super) fn check(cluster: &Cluster) -> Vec<Advice> {
     for (member, diagnostics) in cluster.diagnostics() {
         let label = member.label();
         for tls in &diagnostics.tls {
-            all.extend(unusable(&label, tls));
+            let mut found = Vec::from_iter(unusable(&label, tls));
             if let Some(certificate) = &tls.certificate {
                 let name = format!("the {} certificate of {label}", tls.purpose);
-                all.extend(expiring(cluster, &name, certificate.time_seconds, RENEW_CERTIFICATE));
+                found.extend(expiring(cluster, &name, certificate.time_seconds, RENEW_CERTIFICATE));
             }
             if let Some(authority) = &tls.authority {
                 let name = format!("the {} authority {:?} of {label}", tls.purpose, authority.subject);
-                all.extend(expiring(cluster, &name, authority.time_seconds, RENEW_AUTHORITY));
+                found.extend(expiring(cluster, &name, authority.time_seconds, RENEW_AUTHORITY));
             }
+            all.extend(found.into_iter().map(|advice| advice.about(member)));
         }
     }
 
@@ -56,9 +57,9 @@ fn expiring(cluster: &Cluster, name: &str, time_seconds: i64, action: &str) -> O
         Err(_) => "expired",
     };
 
-    let time = list::time(Some(expiry_ms));
+    let time = text::time(expiry_ms);
     let problem = format!("{name} {verb} at {time}, and new connections fail from then on: {action}");
-    Some(Advice::new(Check::Expiry, problem, FirstStep::Inspect))
+    Some(Advice::new(Check::Expiry, problem, FirstStep::Inspect).with_item(name))
 }
 
 /// Reports TLS files that a member cannot load, or a certificate that its own CA file or revocation list rejects.
@@ -77,7 +78,7 @@ fn unusable(label: &str, tls: &TlsStatus) -> Option<Advice> {
     } else {
         return None;
     };
-    Some(Advice::new(Check::TlsFiles, problem, FirstStep::Inspect))
+    Some(Advice::new(Check::TlsFiles, problem, FirstStep::Inspect).with_item(purpose))
 }
 
 /// Reports the two members whose clocks are furthest apart, if they differ too much.

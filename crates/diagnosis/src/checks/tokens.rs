@@ -3,7 +3,7 @@
 use folkmoot_proto::etcdserverpb::TokenExpiry;
 
 use super::{Advice, Check, Cluster, FirstStep};
-use crate::output::list;
+use crate::text;
 
 pub(super) fn check(cluster: &Cluster) -> Vec<Advice> {
     // Tokens are replicated, so the member that is furthest ahead speaks for all.
@@ -15,17 +15,18 @@ pub(super) fn check(cluster: &Cluster) -> Vec<Advice> {
 fn advice(token: &TokenExpiry, now_ms: i64) -> Advice {
     let subject = match token.name.as_str() {
         "" => "an API token".to_owned(),
-        name => format!("the API token {}", list::printable(name)),
+        name => format!("the API token {}", text::printable(name)),
     };
 
     let expiry_ms = token.time_seconds.saturating_mul(1000);
-    let time = list::time(Some(expiry_ms));
+    let time = text::time(expiry_ms);
     let fact = if expiry_ms > now_ms {
         format!("expires at {time}, and its clients are locked out from then on")
     } else {
         format!("expired at {time}, and a client has tried to log in with it since")
     };
 
-    let check = if token.short_lived { Check::ShortLivedToken } else { Check::Expiry };
+    let check = if token.short_lived { Check::ShortLivedToken } else { Check::TokenExpiry };
     Advice::new(check, format!("{subject} {fact}: replace it, and then revoke it"), FirstStep::TokenList)
+        .with_item(&token.name)
 }

@@ -4,12 +4,11 @@ use std::collections::BTreeSet;
 
 use folkmoot_proto::etcdserverpb::damage_status::Repair;
 use folkmoot_proto::etcdserverpb::{AlarmMember, AlarmType, Diagnostics, HashKvResponse};
-use folkmoot_server::describe_repair;
 
 use super::quorum::excessive_lag;
 use super::space::{COMPACTION_CONDITION, free_space, refused_snapshot};
 use super::{Advice, Check, Cluster, FirstStep, MemberReport};
-use crate::output::list;
+use crate::text;
 
 /// A repair is reported for a day, as by the alert.
 const REPAIR_REPORTED_MS: i64 = 24 * 3600 * 1000;
@@ -28,11 +27,11 @@ pub(super) fn check(cluster: &Cluster) -> Vec<Advice> {
         if diagnostics.repairs > 0
             && diagnostics.time_ms.saturating_sub(diagnostics.repaired_time_ms) < REPAIR_REPORTED_MS
         {
-            let time = list::time(Some(diagnostics.repaired_time_ms));
+            let time = text::time(diagnostics.repaired_time_ms);
             let problem = format!(
                 "{label} repaired damaged data at {time}: check its disk, and replace the member if that is failing"
             );
-            all.push(Advice::new(Check::Repaired, problem, cluster.status_of_all()));
+            all.push(Advice::new(Check::Repaired, problem, cluster.status_of_all()).about(member));
         }
         if diagnostics.damage.is_some() {
             // Its report explains the rest.
@@ -44,12 +43,12 @@ pub(super) fn check(cluster: &Cluster) -> Vec<Advice> {
                 "the scrub of {label} has run for more than two days, so damage may go unnoticed: check its disk, and \
                  that a majority is intact"
             );
-            all.push(Advice::new(Check::ScrubOverdue, problem, cluster.status_of_all()));
+            all.push(Advice::new(Check::ScrubOverdue, problem, cluster.status_of_all()).about(member));
         }
         if diagnostics.corrupt {
             let problem =
                 format!("the state of {label} differs from the others, so it serves no client: read its log");
-            all.push(Advice::new(Check::DataDiffers, problem, cluster.status_of_all()));
+            all.push(Advice::new(Check::DataDiffers, problem, cluster.status_of_all()).about(member));
         }
         if diagnostics.data_missing {
             let problem = format!(
@@ -60,7 +59,10 @@ pub(super) fn check(cluster: &Cluster) -> Vec<Advice> {
                 .diagnostics()
                 .find(|(_, diagnostics)| !diagnostics.data_missing && !diagnostics.corrupt);
             let source = intact.map_or(member, |(other, _)| other);
-            all.push(Advice::new(Check::DataMissing, problem, FirstStep::Snapshot(source.endpoint())));
+            all.push(
+                Advice::new(Check::DataMissing, problem, FirstStep::Snapshot(source.endpoint()))
+                    .about(member),
+            );
         }
     }
     all
@@ -77,10 +79,10 @@ fn damaged(cluster: &Cluster, member: &MemberReport) -> Option<Advice> {
         action = "its repair is waiting for disk space";
     }
 
-    let since = list::time(Some(damage.since_ms));
+    let since = text::time(damage.since_ms);
     let last_pass = match diagnostics.scrub.as_ref().map_or(0, |scrub| scrub.passed_time_ms) {
         0 => "has never passed".to_owned(),
-        time_ms => format!("last passed at {}", list::time(Some(time_ms))),
+        time_ms => format!("last passed at {}", text::time(time_ms)),
     };
     let problem = format!(
         "found damage on {label} at {since} ({}), and its scrub {last_pass}; {action}",
@@ -90,7 +92,7 @@ fn damaged(cluster: &Cluster, member: &MemberReport) -> Option<Advice> {
     let has_intact_majority = cluster.has_majority(|voter| voter.diagnostics().is_some_and(is_intact));
     let is_contained = member.is_quarantined() && has_intact_majority;
     let check = if is_contained { Check::Quarantined } else { Check::Damaged };
-    Some(Advice::new(check, problem, first_step))
+    Some(Advice::new(check, problem, first_step).about(member))
 }
 
 /// Returns whether a member reports neither corruption nor damage.
@@ -107,7 +109,7 @@ fn way_to_repair(cluster: &Cluster, repair: Repair) -> (&'static str, FirstStep)
         .partition(|member| excessive_lag(cluster, member).is_none());
 
     let action = if intact.len() > voters().count() / 2 {
-        describe_repair(repair)
+        text::describe_repair(repair)
     } else if voters().any(|member| member.status().is_err()) {
         "keep it running, and start the other members first; if one runs and waits for a snapshot, see docs/scrub.md"
     } else if voters().count() == 1 {
@@ -133,7 +135,7 @@ fn way_to_repair(cluster: &Cluster, repair: Repair) -> (&'static str, FirstStep)
 fn alarmed(cluster: &Cluster, alarm: &AlarmMember) -> Advice {
     let member = cluster.members.iter().find(|member| member.member.id == alarm.member_id);
     let label = member.map_or_else(|| format!("{:x}", alarm.member_id), MemberReport::label);
-    match alarm.alarm() {
+    let advice = match alarm.alarm() {
         AlarmType::Nospace => {
             let problem =
                 format!("{label} has no space left, so writes fail: free some, then clear the alarm");
@@ -141,7 +143,7 @@ fn alarmed(cluster: &Cluster, alarm: &AlarmMember) -> Advice {
             Advice::new(Check::Alarm, problem, cluster.status_of_all())
                 .with_remedy(COMPACTION_CONDITION, command)
         }
-        AlarmType::Corrupt if alarm.member_id == folkmoot_server::etcd::FENCE => {
+        AlarmType::Corrupt if alarm.member_id == crate::member::FENCE => {
             let problem = "the store is fenced for a move, so writes fail: finish the move";
             Advice::new(Check::Alarm, problem, FirstStep::AlarmList)
                 .with_remedy("Only to cancel the move", DISARM)
@@ -164,7 +166,8 @@ fn alarmed(cluster: &Cluster, alarm: &AlarmMember) -> Advice {
         AlarmType::None => {
             Advice::new(Check::Alarm, format!("{label} has an unknown alarm"), FirstStep::AlarmList)
         }
-    }
+    };
+    advice.with_item(format!("{label} {}", alarm.alarm().as_str_name()))
 }
 
 /// Returns the hashes that were requested and have arrived.

@@ -3,15 +3,15 @@
 
 use std::collections::BTreeSet;
 
-use folkmoot_console::MemberState;
 use folkmoot_proto::etcdserverpb::{
-    BackupSetup, BackupStatus, CertificateExpiry, HashKvResponse, LimitUsage, Member, RefusedSnapshot,
-    ResponseHeader, SharedSetting, TlsStatus, TokenExpiry,
+    BackupSetup, BackupStatus, CertificateExpiry, ClusterProblem, HashKvResponse, LimitUsage, Member,
+    RefusedSnapshot, ResponseHeader, SharedSetting, TlsStatus, TokenExpiry,
 };
 use serde_json::json;
 
 use super::*;
-use crate::commands::inspect::advice::{Verdict, shell_word};
+use crate::advice::Verdict;
+use crate::text::shell_word;
 
 const DAY_SECONDS: i64 = 86_400;
 const HOUR_MS: i64 = 3_600_000;
@@ -65,7 +65,7 @@ fn healthy_member(id: u64) -> MemberReport {
 
     let member =
         Member { id, name: format!("m{id}"), client_urls: vec![format!("m{id}:2379")], ..Member::default() };
-    let mut report = MemberReport::of_state(member, MemberState::Up(status));
+    let mut report = MemberReport::new(member, Ok(status));
     report.keys = Ok(5);
     report.hash = Some(Ok(HashKvResponse { compact_revision: REVISION - 1, ..HashKvResponse::default() }));
     report
@@ -79,14 +79,14 @@ impl Cluster {
     /// Makes a member unreachable for clients, but not for its peers.
     fn hide(&mut self, index: usize) {
         let member = self.members[index].member.clone();
-        self.members[index] = MemberReport::of_state(member, MemberState::Down("connection refused".into()));
+        self.members[index] = MemberReport::new(member, Err("connection refused".into()));
     }
 
     fn stop(&mut self, index: usize) {
         self.hide(index);
         let id = self.members[index].member.id;
         for peer in self.members.iter_mut().filter(|peer| peer.diagnostics().is_some()) {
-            peer.status_mut().diagnostics.as_mut().unwrap().disconnected_peers.push(id);
+            peer.status.as_mut().unwrap().diagnostics.as_mut().unwrap().disconnected_peers.push(id);
         }
     }
 
@@ -113,7 +113,7 @@ impl Cluster {
     }
 
     fn status_at(&mut self, index: usize) -> &mut StatusResponse {
-        self.members[index].status_mut()
+        self.members[index].status.as_mut().unwrap()
     }
 
     fn diagnostics_at(&mut self, index: usize) -> &mut Diagnostics {
@@ -146,7 +146,7 @@ const HARMS: &[(Check, Harm)] = &[
     (Check::NoQuorum, |all| (0..3).for_each(|index| all.members[index].probe = Some(Err("late".into())))),
     (Check::Alarm, |all| all.raise(2, "NOSPACE")),
     (Check::Alarm, |all| all.raise(2, "CORRUPT")),
-    (Check::Alarm, |all| all.raise(folkmoot_server::etcd::FENCE, "CORRUPT")),
+    (Check::Alarm, |all| all.raise(crate::member::FENCE, "CORRUPT")),
     (Check::DataDiffers, |all| all.hash_at(FOLLOWER).hash = 8),
     (Check::DataDiffers, |all| all.members[FOLLOWER].keys = Ok(4)),
     (Check::DataDiffers, |all| all.diagnostics_at(FOLLOWER).corrupt = true),
@@ -196,9 +196,9 @@ const HARMS: &[(Check, Harm)] = &[
     (Check::Expiry, |all| all.diagnostics_at(FOLLOWER).tls[0].certificate = Some(in_days(13))),
     (Check::Expiry, |all| all.diagnostics_at(FOLLOWER).tls[0].authority = Some(in_days(-1))),
     (Check::Expiry, |all| {
-        all.own_authority = Ok(Some(Expiry { time_seconds: i64::MIN, subject: String::new() }));
+        all.own_authority = Ok(Some(CertificateExpiry { time_seconds: i64::MIN, subject: String::new() }));
     }),
-    (Check::Expiry, |all| report_token(all, TokenExpiry::default())),
+    (Check::TokenExpiry, |all| report_token(all, TokenExpiry::default())),
     (Check::ShortLivedToken, |all| {
         report_token(all, TokenExpiry { short_lived: true, ..Default::default() })
     }),
@@ -433,4 +433,101 @@ fn a_compaction_is_suggested_only_if_it_can_end_a_lack_of_disk_space() {
         assert_eq!(advice.contains("folkmoot compact"), is_exhausted && is_large, "{advice}");
         assert_eq!(advice.contains("its database takes only"), !is_large, "{advice}");
     }
+}
+
+impl Cluster {
+    /// Runs a round in which the members know `list`, and updates that. Returns the check and start of each open problem.
+    fn round(mut self, list: &mut Vec<ClusterProblem>, now_ms: i64) -> Vec<(Check, i64)> {
+        let running = self.members.iter().position(|member| member.diagnostics().is_some()).unwrap();
+        self.diagnostics_at(running).problems = std::mem::take(list);
+        *list = self.track(now_ms);
+        list.iter()
+            .filter(|problem| problem.open)
+            .map(|problem| (Check::of(problem), problem.since_ms))
+            .collect()
+    }
+}
+
+#[test]
+fn each_lasting_harm_is_listed_with_its_start_through_any_restart_until_it_is_fixed() {
+    const START_MS: i64 = 1;
+    const LATER_MS: i64 = 2 * HOUR_MS;
+    for (row, (check, harm)) in HARMS.iter().enumerate() {
+        assert_eq!(json!(check), check.name());
+        let harmed = || {
+            let mut cluster = Cluster::healthy(3);
+            harm(&mut cluster);
+            cluster
+        };
+        let expected = (check.verdict() != Verdict::Sound).then_some((*check, START_MS));
+        let mut list = Vec::new();
+
+        harmed().round(&mut list, START_MS);
+        assert_eq!(harmed().round(&mut list, LATER_MS).first(), expected.as_ref(), "row {row}");
+
+        let is_available =
+            *check != Check::NoQuorum && !(Check::MemberWaiting..=Check::PeersDisconnected).contains(check);
+        for index in (0..harmed().members.len()).filter(|_| is_available) {
+            let mut restarting = harmed();
+            restarting.stop(index);
+            restarting.round(&mut list, LATER_MS);
+            assert_eq!(harmed().round(&mut list, LATER_MS).first(), expected.as_ref(), "row {row}");
+        }
+
+        assert!(Cluster::healthy(3).round(&mut list, LATER_MS).is_empty(), "row {row}");
+        Cluster::healthy(3).round(&mut list, LATER_MS + HOUR_MS);
+        assert!(list.is_empty(), "row {row}: {list:?}");
+    }
+}
+
+#[test]
+fn a_problem_stays_open_while_its_member_is_silent() {
+    let mut list = Vec::new();
+    let mut nearly_full = Cluster::healthy(3);
+    nearly_full.diagnostics_at(FOLLOWER).disk_free_bytes -= 1;
+    nearly_full.round(&mut list, 1);
+
+    let mut silent = Cluster::healthy(3);
+    silent.stop(FOLLOWER);
+
+    assert_eq!(silent.round(&mut list, HOUR_MS), [(Check::Disk, 1)]);
+}
+
+#[test]
+fn a_member_in_a_crash_loop_is_down_since_its_first_crash() {
+    let mut list = Vec::new();
+    let mut open = Vec::new();
+    for second in 0..60 {
+        let mut cluster = Cluster::healthy(3);
+        if second % 7 < 5 {
+            cluster.stop(FOLLOWER);
+        }
+        open = cluster.round(&mut list, second * 1000);
+    }
+
+    assert_eq!(open, [(Check::MemberDown, 0)]);
+}
+
+#[test]
+fn a_rolling_upgrade_opens_no_problem() {
+    const RESTART_SECONDS: usize = 25;
+    let mut list = Vec::new();
+    for second in 0..3 * RESTART_SECONDS {
+        let restarting = second / RESTART_SECONDS;
+        let mut cluster = Cluster::healthy(3);
+        (0..restarting).for_each(|index| cluster.status_at(index).version = "9.0.0".into());
+        cluster.stop(restarting);
+
+        assert!(cluster.round(&mut list, second as i64 * 1000).is_empty(), "{list:?}");
+    }
+}
+
+#[test]
+fn etcd_has_a_problem_only_if_something_is_wrong() {
+    let mut cluster = Cluster::healthy(3);
+    (0..3).for_each(|index| cluster.status_at(index).diagnostics = None);
+    assert!(cluster.untracked_problems().is_empty());
+
+    cluster.stop(FOLLOWER);
+    assert_eq!(cluster.untracked_problems()[0].member, "m2");
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::{Advice, Check, Cluster, FirstStep, MemberReport, Stray, labels};
-use crate::output::{list, plain};
+use crate::text;
 
 /// Maximum lag of a healthy member, in log entries. A leader keeps about this many entries in memory.
 const LAG_MAX: u64 = 5_000;
@@ -113,10 +113,10 @@ fn catching_up(cluster: &Cluster, member: &MemberReport) -> Option<Advice> {
             if transfer.bytes < transfer.total_bytes { "receiving" } else { "receiving or verifying" };
         format!(
             "{label} is {activity} a snapshot ({} of {}, {} %, since {}): wait, and keep it and the leader running",
-            plain::size(transfer.bytes),
-            plain::size(transfer.total_bytes),
+            text::size(transfer.bytes),
+            text::size(transfer.total_bytes),
             transfer.bytes.saturating_mul(100) / transfer.total_bytes.max(1),
-            list::time(Some(transfer.started_time_ms))
+            text::time(transfer.started_time_ms)
         )
     } else if member.is_advancing
         && !member.commits()
@@ -131,10 +131,10 @@ fn catching_up(cluster: &Cluster, member: &MemberReport) -> Option<Advice> {
         let diagnostics = member
             .diagnostics()
             .filter(|diagnostics| !diagnostics.out_of_service.is_empty() && !diagnostics.corrupt)?;
-        let since = list::time(Some(diagnostics.out_of_service_since_ms));
+        let since = text::time(diagnostics.out_of_service_since_ms);
         format!("{label} has been out of service since {since}, and returns once it has caught up: wait")
     };
-    Some(Advice::new(Check::CatchingUp, problem, FirstStep::Inspect))
+    Some(Advice::new(Check::CatchingUp, problem, FirstStep::Inspect).about(member))
 }
 
 /// Reports a member that does not respond, unless it merely could not be queried from here.
@@ -150,25 +150,27 @@ fn silent(cluster: &Cluster, member: &MemberReport) -> Option<Advice> {
             "{label} is running, but can't serve yet ({reason}): it continues by itself once that is resolved; if it's \
              waiting for its disk, free some space or make it writable"
         );
-        return Some(Advice::new(Check::MemberWaiting, problem, FirstStep::Inspect));
+        return Some(Advice::new(Check::MemberWaiting, problem, FirstStep::Inspect).about(member));
     }
     if cluster.is_running(member) {
         let problem = format!(
             "{label} does not respond ({reason}), but is connected to its peers: if its log shows that it's starting \
              or catching up, wait; otherwise check its client URL"
         );
-        return Some(Advice::new(Check::MemberDown, problem, FirstStep::Status(member.endpoint())));
+        return Some(
+            Advice::new(Check::MemberDown, problem, FirstStep::Status(member.endpoint())).about(member),
+        );
     }
 
     // A member publishes its name at its first start.
     let advice = if member.member.name.is_empty() {
         let problem = format!("member {label} was added, but never started: start it");
-        Advice::new(Check::MemberDown, problem, FirstStep::MemberList)
+        Advice::new(Check::MemberDown, problem, FirstStep::MemberList).about(member)
     } else {
         let problem = format!(
             "{label} does not respond ({reason}): read its log; if it is down, start it with its data directory"
         );
-        Advice::new(Check::MemberDown, problem, FirstStep::Status(member.endpoint()))
+        Advice::new(Check::MemberDown, problem, FirstStep::Status(member.endpoint())).about(member)
     };
 
     let condition = format!("Only if {label} is lost for good, remove it; it cannot return afterwards");
@@ -192,7 +194,7 @@ fn stalled(cluster: &Cluster, member: &MemberReport) -> Option<Advice> {
     };
 
     let problem = format!("{} {symptom}: check its disk and its network", member.label());
-    Some(Advice::new(Check::MemberStalled, problem, FirstStep::Health(member.endpoint())))
+    Some(Advice::new(Check::MemberStalled, problem, FirstStep::Health(member.endpoint())).about(member))
 }
 
 /// Returns the number of log entries that `member` lacks, if that is more than a healthy member may lag.
@@ -216,7 +218,7 @@ fn disconnected(cluster: &Cluster, member: &MemberReport) -> Option<Advice> {
         "{} cannot connect to {names}: check peer URLs, firewalls and peer certificates; its log has the reason",
         member.label()
     );
-    Some(Advice::new(Check::PeersDisconnected, problem, FirstStep::MemberList))
+    Some(Advice::new(Check::PeersDisconnected, problem, FirstStep::MemberList).about(member))
 }
 
 /// Reports a responding, intact learner as ready for promotion. The caller has checked that it is not stalled.
@@ -227,7 +229,7 @@ fn learner(member: &MemberReport) -> Option<Advice> {
     }
     let problem = format!("{} is a learner and has caught up: promote it to a voter", member.label());
     let command = format!("folkmoot member promote {:x}", member.member.id);
-    let advice = Advice::new(Check::Learner, problem, FirstStep::MemberList);
+    let advice = Advice::new(Check::Learner, problem, FirstStep::MemberList).about(member);
     Some(advice.with_remedy("If it is meant to vote", command))
 }
 

@@ -28,5 +28,5 @@ fn difference(flag: &str, values: &Values<'_>) -> Advice {
         "members differ in {flag} ({groups}), so the cluster's behaviour depends on which one leads or gets a \
          request: restart them with the same value, one at a time"
     );
-    Advice::new(Check::Settings, problem, FirstStep::Inspect)
+    Advice::new(Check::Settings, problem, FirstStep::Inspect).with_item(flag)
 }

@@ -1,8 +1,11 @@
 //! The result of a check: a problem, its weight, and the commands to type.
 
-use folkmoot_oncall::{Subject, SubjectKind};
-use serde::Serialize;
+use folkmoot_proto::etcdserverpb::ClusterProblem;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+
+use crate::member::MemberReport;
+use crate::text::shell_word;
 
 /// The state of a cluster, from best to worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -32,9 +35,10 @@ impl Verdict {
     }
 }
 
-/// The states that `inspect` detects, the most urgent first. `docs/alerts.md` explains each.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+/// The states that the checks detect, the most urgent first. `docs/alerts.md` explains each.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
+#[allow(missing_docs, reason = "a test compares them with the guide")]
 pub enum Check {
     NoQuorum,
     Alarm,
@@ -56,6 +60,7 @@ pub enum Check {
     Quota,
     Limit,
     Expiry,
+    TokenExpiry,
     TlsFiles,
     IssuerKeys,
     Clocks,
@@ -77,6 +82,70 @@ pub enum Check {
 }
 
 impl Check {
+    /// Returns the name of the check in texts, JSON and labels.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::NoQuorum => "no-quorum",
+            Self::Alarm => "alarm",
+            Self::NoSpace => "no-space",
+            Self::DataDiffers => "data-differs",
+            Self::MemoryFull => "memory-full",
+            Self::OtherCluster => "other-cluster",
+            Self::Damaged => "damaged",
+            Self::Quarantined => "quarantined",
+            Self::DiskFull => "disk-full",
+            Self::MemberWaiting => "member-waiting",
+            Self::MemberDown => "member-down",
+            Self::MemberStalled => "member-stalled",
+            Self::CatchingUp => "catching-up",
+            Self::PeersDisconnected => "peers-disconnected",
+            Self::DataMissing => "data-missing",
+            Self::NextStart => "next-start",
+            Self::Disk => "disk",
+            Self::Quota => "quota",
+            Self::Limit => "limit",
+            Self::Expiry => "expiry",
+            Self::TokenExpiry => "token-expiry",
+            Self::TlsFiles => "tls-files",
+            Self::IssuerKeys => "issuer-keys",
+            Self::Clocks => "clocks",
+            Self::BackupFails => "backup-fails",
+            Self::BackupOld => "backup-old",
+            Self::BackupSettings => "backup-settings",
+            Self::BackupStandby => "backup-standby",
+            Self::Learner => "learner",
+            Self::TwoVoters => "two-voters",
+            Self::Versions => "versions",
+            Self::Settings => "settings",
+            Self::ScrubOverdue => "scrub-overdue",
+            Self::Repaired => "repaired",
+            Self::Unchecked => "unchecked",
+            Self::ShortLivedToken => "short-lived-token",
+            Self::Unfinalized => "unfinalized",
+            Self::Fragmentation => "fragmentation",
+            Self::History => "history",
+        }
+    }
+
+    /// Returns the check that has found a problem. One that only a later release knows counts as [`Self::Unchecked`].
+    pub fn of(problem: &ClusterProblem) -> Self {
+        serde_json::from_value(json!(problem.check)).unwrap_or(Self::Unchecked)
+    }
+
+    /// Returns whether this state needs a person at once, as the severity of its alert says.
+    pub fn is_critical(self) -> bool {
+        self.verdict() == Verdict::Failed
+            || matches!(
+                self,
+                Self::Quarantined
+                    | Self::DiskFull
+                    | Self::MemberWaiting
+                    | Self::MemberDown
+                    | Self::DataMissing
+                    | Self::BackupOld
+            )
+    }
+
     /// Returns the verdict on a cluster in this state.
     pub fn verdict(self) -> Verdict {
         match self {
@@ -109,11 +178,17 @@ pub enum FirstStep {
     Hashes(i64),
     /// Saves a snapshot from this endpoint.
     Snapshot(String),
+    /// Lists the members.
     MemberList,
+    /// Lists the alarms.
     AlarmList,
+    /// Saves a backup.
     BackUp,
+    /// Shows the busiest clients.
     Top,
+    /// Lists the API tokens.
     TokenList,
+    /// Shows the state of an upgrade.
     UpgradeStatus,
     /// Repeats the checks, after a repair that no command of Folkmoot makes.
     Inspect,
@@ -149,20 +224,13 @@ impl FirstStep {
     }
 }
 
-/// Quotes a text from a member, so that a person can paste the command into a shell.
-pub fn shell_word(text: &str) -> String {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_.,:/".contains(c);
-    if !text.is_empty() && text.chars().all(is_plain) {
-        return text.to_owned();
-    }
-    format!("'{}'", text.replace('\'', r"'\''"))
-}
-
 /// A command that changes the cluster, and the condition that a person must check before it.
-#[derive(Debug, Serialize)]
-struct Remedy {
-    condition: String,
-    command: String,
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+pub struct Remedy {
+    /// What to check first.
+    pub condition: String,
+    /// The command.
+    pub command: String,
 }
 
 /// A problem, and the commands that help to diagnose and to solve it.
@@ -170,6 +238,8 @@ struct Remedy {
 pub struct Advice {
     /// The check that has found it.
     pub check: Check,
+    member: String,
+    item: String,
     problem: String,
     first_step: FirstStep,
     remedy: Option<Remedy>,
@@ -178,7 +248,24 @@ pub struct Advice {
 impl Advice {
     /// Returns advice without a remedy. `problem` states the fact, and then what to do.
     pub fn new(check: Check, problem: impl Into<String>, first_step: FirstStep) -> Self {
-        Self { check, problem: problem.into(), first_step, remedy: None }
+        Self {
+            check,
+            member: String::new(),
+            item: String::new(),
+            problem: problem.into(),
+            first_step,
+            remedy: None,
+        }
+    }
+
+    /// Names the member that has the problem.
+    pub(crate) fn about(self, member: &MemberReport) -> Self {
+        Self { member: member.label(), ..self }
+    }
+
+    /// Tells the problem apart from others of the same check and member, so that each has its own start.
+    pub(crate) fn with_item(self, item: impl Into<String>) -> Self {
+        Self { item: item.into(), ..self }
     }
 
     /// Adds a command that changes the cluster. It is shown after the first step, and below its condition.
@@ -205,21 +292,24 @@ impl Advice {
         lines.iter().map(|line| line.replace(char::is_control, " ")).collect()
     }
 
-    /// Returns the advice as JSON with the fields of an application's problem.
-    pub fn problem_document(&self) -> Value {
-        json!({
-            "kind": self.check,
-            "subject": Subject::new(SubjectKind::Store, ""),
-            "since_ms": null,
-            "cause": self.problem,
-            "next_step": "Run the command, and follow the advice in the cause.",
-            "command": self.first_step.command(),
-            "revision": 0,
-            "is_dismissed": false,
-        })
+    /// Returns the advice as an open problem whose start is unknown.
+    pub fn to_problem(&self) -> ClusterProblem {
+        let remedy = self.remedy.clone().unwrap_or_default();
+        ClusterProblem {
+            check: self.check.name().to_owned(),
+            member: self.member.clone(),
+            item: self.item.clone(),
+            cause: self.problem.clone(),
+            command: self.first_step.command(),
+            since_ms: 0,
+            seen_ms: 0,
+            open: true,
+            remedy: remedy.command,
+            remedy_condition: remedy.condition,
+        }
     }
 
-    /// Returns the advice as JSON, for scripts and the console.
+    /// Returns the advice as JSON, for scripts.
     pub fn document(&self) -> Value {
         json!({
             "check": self.check,

@@ -12,25 +12,26 @@ mod tokens;
 
 use std::time::Duration;
 
-use folkmoot_proto::etcdserverpb::{AlarmMember, Diagnostics, SnapshotTransfer, StatusResponse};
-use folkmoot_server::api::UNUSABLE_SETTING;
-use folkmoot_tls::Expiry;
+use folkmoot_proto::etcdserverpb::{
+    AlarmMember, AlarmType, CertificateExpiry, Diagnostics, SnapshotTransfer, StatusResponse,
+};
 
-use super::advice::{Advice, Check, FirstStep};
-use super::members::{MemberReport, Stray};
-use crate::output::list;
+use crate::advice::{Advice, Check, FirstStep};
+use crate::member::{MemberReport, Stray, UNUSABLE_SETTING};
+use crate::text;
 
 /// Default of `--expiry-warning`, as in the alert `FolkmootCertificateExpires`.
 const EXPIRY_WARNING: Duration = Duration::from_secs(14 * 24 * 3600);
 
 /// The facts that the checks judge.
+#[derive(Debug)]
 pub struct Cluster {
     /// All members of the member list.
     pub members: Vec<MemberReport>,
     /// The endpoints of the command line at which none of them responds.
     pub strays: Vec<Stray>,
     /// The first authority to expire among those that this client trusts, or the reason why it is unknown.
-    pub own_authority: Result<Option<Expiry>, String>,
+    pub own_authority: Result<Option<CertificateExpiry>, String>,
     /// Remaining validity below which a certificate is reported.
     pub expiry_warning: Duration,
 }
@@ -124,7 +125,7 @@ impl Cluster {
 
     /// Returns the alarms that any member reports.
     pub fn alarms(&self) -> Vec<AlarmMember> {
-        folkmoot_console::active_alarms(self.statuses().map(|(_, status)| status))
+        active_alarms(self.statuses().map(|(_, status)| status))
     }
 
     /// Returns the responding member that leads in the latest term.
@@ -137,7 +138,7 @@ impl Cluster {
         self.members.iter().filter_map(|member| Some((member, member.status().ok()?)))
     }
 
-    fn diagnostics(&self) -> impl Iterator<Item = (&MemberReport, &Diagnostics)> {
+    pub(crate) fn diagnostics(&self) -> impl Iterator<Item = (&MemberReport, &Diagnostics)> {
         self.members.iter().filter_map(|member| Some((member, member.diagnostics()?)))
     }
 
@@ -165,7 +166,11 @@ fn next_start(cluster: &Cluster) -> Vec<Advice> {
                  its log has the reason",
                 member.label()
             );
-            all.push(Advice::new(Check::NextStart, problem, FirstStep::Snapshot(member.endpoint())));
+            all.push(
+                Advice::new(Check::NextStart, problem, FirstStep::Snapshot(member.endpoint()))
+                    .about(member)
+                    .with_item(setting),
+            );
         }
     }
     all
@@ -180,11 +185,15 @@ fn issuer_keys(cluster: &Cluster) -> Vec<Advice> {
             let problem = format!(
                 "{} cannot refresh the keys of the issuer {} since {}, and {effect}: {}",
                 member.label(),
-                list::printable(&issuer.name),
-                list::time(Some(issuer.failing_since_ms)),
-                list::printable(&issuer.error)
+                text::printable(&issuer.name),
+                text::time(issuer.failing_since_ms),
+                text::printable(&issuer.error)
             );
-            all.push(Advice::new(Check::IssuerKeys, problem, FirstStep::Inspect));
+            all.push(
+                Advice::new(Check::IssuerKeys, problem, FirstStep::Inspect)
+                    .about(member)
+                    .with_item(&issuer.name),
+            );
         }
     }
     all
@@ -215,4 +224,22 @@ fn without_diagnostics(cluster: &Cluster) -> Vec<Advice> {
          do not report them"
     );
     vec![Advice::new(Check::Unchecked, problem, cluster.status_of_all())]
+}
+
+/// Parses `memberID:1 alarm:NOSPACE`.
+fn alarm_of(error: &str) -> Option<AlarmMember> {
+    let field = |name| error.split_whitespace().find_map(|word| word.strip_prefix(name));
+    let alarm = AlarmType::from_str_name(field("alarm:")?)?.into();
+    let member_id = field("memberID:").unwrap_or("0").parse().ok()?;
+    Some(AlarmMember { member_id, alarm })
+}
+
+/// Returns each alarm that one of the statuses reports. Unlike the call for the alarms, the status needs no quorum.
+fn active_alarms<'a>(statuses: impl Iterator<Item = &'a StatusResponse>) -> Vec<AlarmMember> {
+    let errors = statuses.flat_map(|status| &status.errors);
+    let mut alarms = Vec::from_iter(errors.filter_map(|error| alarm_of(error)));
+
+    alarms.sort_by_key(|alarm| (alarm.member_id, alarm.alarm));
+    alarms.dedup();
+    alarms
 }
