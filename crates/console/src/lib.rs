@@ -19,11 +19,11 @@ mod metrics;
 mod permits;
 mod scan;
 mod secret;
+mod timeline;
 mod web;
 
 pub use tonic::body::Body;
 
-pub use crate::api::active_alarms;
 pub use crate::caller::own_member;
-pub use crate::config::{Advise, Config, Connect, MemberState};
+pub use crate::config::{Config, Connect};
 pub use crate::console::Console;

@@ -1,14 +1,14 @@
 //! The timeline, as `folkmoot-oncall` derives it.
 
-use folkmoot_oncall::timeline::{self, Event, Events, Query};
-use serde::Deserialize;
+use folkmoot_oncall::timeline::{self, Event, Query};
+use serde::{Deserialize, Serialize};
 
 use super::now_ms;
 use crate::caller::Caller;
 use crate::error::Result;
 use crate::scan::Readable;
+use crate::timeline::{Row, Rows, View};
 
-const EVENTS_MAX: usize = 1000;
 const MS_PER_SECOND: i64 = 1000;
 
 #[derive(Deserialize)]
@@ -18,14 +18,35 @@ pub struct List {
     selector: Option<String>,
     /// Only the events of this instance.
     instance: Option<String>,
+    #[serde(flatten)]
+    view: View,
     #[serde(default)]
     readable: Readable,
 }
 
+#[derive(Serialize)]
+pub struct Events {
+    events: Vec<Row>,
+    omitted: usize,
+    gap: Option<String>,
+}
+
 /// Returns the newest events of a period, the oldest of them first.
-pub async fn list(caller: &Caller, List { seconds, selector, instance, readable }: List) -> Result<Events> {
+pub async fn list(
+    caller: &Caller,
+    List { seconds, selector, instance, view, readable }: List,
+) -> Result<Events> {
     let since_ms = now_ms() - i64::from(seconds) * MS_PER_SECOND;
-    let query = Query { since_ms, selector, limit: EVENTS_MAX };
-    let is_wanted = |event: &Event| instance.is_none() || event.instance == instance;
-    Ok(timeline::read_matching(&caller.store()?, &readable.scope(), &query, is_wanted).await?)
+    let query = Query { since_ms, selector, limit: 0 };
+
+    let mut rows = Rows::new(view);
+    let add = |event: &Event| {
+        if instance.is_none() || event.instance == instance {
+            rows.push(event);
+        }
+    };
+    let gap = timeline::for_each(&caller.store()?, &readable.scope(), &query, add).await?;
+
+    let (events, omitted) = rows.finish();
+    Ok(Events { events, omitted, gap })
 }

@@ -71,12 +71,26 @@ pub async fn read(client: &Client, scope: &Scope, query: &Query) -> Result<Event
     read_matching(client, scope, query, |_| true).await
 }
 
+/// As [`read`], but passes every event to `visit`, oldest first and without a limit. Returns [`Events::gap`].
+pub async fn for_each(
+    client: &Client,
+    scope: &Scope,
+    query: &Query,
+    mut visit: impl FnMut(&Event),
+) -> Result<Option<String>> {
+    let keep_none = |event: &Event| {
+        visit(event);
+        false
+    };
+    Ok(read_matching(client, scope, query, keep_none).await?.gap)
+}
+
 /// As [`read`], but only the events that `is_wanted` accepts count.
 pub async fn read_matching(
     client: &Client,
     scope: &Scope,
     query: &Query,
-    is_wanted: impl Fn(&Event) -> bool,
+    is_wanted: impl FnMut(&Event) -> bool,
 ) -> Result<Events> {
     let deadline = Instant::now() + READ_TIME_MAX;
     let selection = Selection::new(scope, query.selector.as_deref());
@@ -129,7 +143,7 @@ struct Newest<F> {
     gaps: Vec<String>,
 }
 
-impl<F: Fn(&Event) -> bool> Newest<F> {
+impl<F: FnMut(&Event) -> bool> Newest<F> {
     fn new(limit: usize, is_wanted: F) -> Self {
         let limit = if limit == 0 { EVENTS_MAX } else { limit.min(EVENTS_MAX) };
         Self { limit, is_wanted, events: VecDeque::new(), omitted: 0, gaps: Vec::new() }
