@@ -2,6 +2,7 @@
   import Boxes from '@lucide/svelte/icons/boxes'
   import Calendar from '@lucide/svelte/icons/calendar-clock'
   import Clock from '@lucide/svelte/icons/clock'
+  import HardDrive from '@lucide/svelte/icons/hard-drive'
   import Inbox from '@lucide/svelte/icons/inbox'
   import KeyRound from '@lucide/svelte/icons/key-round'
   import Dashboard from '@lucide/svelte/icons/layout-dashboard'
@@ -22,6 +23,7 @@
   import Cluster from './pages/Cluster.svelte'
   import Configuration from './pages/Configuration.svelte'
   import Coordination from './pages/Coordination.svelte'
+  import Hosts from './pages/Hosts.svelte'
   import Jobs from './pages/Jobs.svelte'
   import Keys from './pages/Keys.svelte'
   import Overview from './pages/Overview.svelte'
@@ -38,6 +40,7 @@
     { name: 'overview', Icon: Dashboard, Page: Overview },
     { name: 'timeline', Icon: Clock, Page: Timeline },
     { name: 'services', Icon: Boxes, Page: Services },
+    { name: 'hosts', Icon: HardDrive, Page: Hosts },
     { name: 'configuration', Icon: Sliders, Page: Configuration },
     { name: 'jobs', Icon: Calendar, Page: Jobs },
     { name: 'queues', Icon: Inbox, Page: Queues },

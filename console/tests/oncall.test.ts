@@ -25,7 +25,7 @@ for (const store of ['Folkmoot', 'etcd']) {
     test('a failed job is a problem that can be dismissed, and goes after a good run', async ({ stage, page, ui }) => {
       // As `inspect` does, the overview always reports that etcd does not show its disks and backups.
       const isEtcd = store === 'etcd'
-      const calm = isEtcd ? /1 problem.*were not checked/s : 'healthy'
+      const calm = isEtcd ? /^(?!.*(healthy|\d problem|No open problem)).*were not checked/s : 'healthy'
       await stage.open('overview')
       await expect(ui.main).toContainText(calm)
       stage.start(['every', '--ttl', '60', 'report', '0 0 1 1 *', '--', 'test', '-e', 'mended'])
@@ -44,7 +44,7 @@ for (const store of ['Folkmoot', 'etcd']) {
       await page.getByText('1 dismissed').click()
       await ui.button('Restore').click()
       await ui.confirm()
-      await expect(ui.main).toContainText(isEtcd ? '2 problems' : '1 problem')
+      await expect(ui.main).toContainText('1 problem')
 
       await link(page, 'report').click()
       stage.file('mended', '')
@@ -129,8 +129,110 @@ test('the timeline folds the runs of a job that ended alike, and links to all of
   }
   await stage.open('timeline')
   await expect(ui.row('A run of')).toHaveText([/error 5/, /error 2/, /succeeded/])
-  await link(page, '2 more runs ended like this').click()
+  await link(page, '2 more like this').click()
   await expect(ui.row('A run of')).toHaveCount(states.length)
+})
+
+test('a crash loop is one line of the timeline, which can show only failures', async ({ stage, page, ui }) => {
+  await stage.members()
+  await stage.run('config set shop rps 1')
+  for (let round = 0; round < 4; round++) {
+    await expect(stage.run('registry register api 127.0.0.1:9 --ttl 60 -- sh -c', 'sleep 1; exit 3')).rejects.toThrow()
+  }
+
+  await stage.open('timeline')
+  await expect(ui.row('Bad:')).toHaveText([/Crash loop\s*4 crashes since/])
+  await expect(ui.row('shop')).toBeVisible()
+
+  await ui.button('Failures only').click()
+  await page.reload()
+  await expect(ui.row('Crash loop')).toBeVisible()
+  await expect(page.locator('tbody tr')).toHaveCount(1)
+
+  await page.getByRole('link', { name: '4 crashes' }).click()
+  await expect(ui.row('ended while it was DOWN')).toHaveCount(4)
+})
+
+test('a host is not a service, and its dead agent is one problem', async ({ stage, page, ui }) => {
+  await stage.members()
+  const http = `${stage.host}:7500`
+  const listeners = `--http-listen ${http} --dns-listen off --xds-listen off`
+  const agent = stage.start(`agent --node n1 --advertise-address 10.0.0.7 --ttl 10 ${listeners}`.split(' '))
+  await stage.open('hosts')
+  await expect(ui.row('n1')).toContainText(/Up.*Running\s*10.0.0.7/s)
+  for (const Name of ['api', 'web']) {
+    await page.request.put(`http://${http}/v1/agent/service/register`, {
+      data: { Name, Port: 80 },
+      failOnStatusCode: true,
+    })
+  }
+  await link(page, 'Services').click()
+  await expect(ui.row('default')).toHaveText([/api/, /web/])
+
+  agent.kill('SIGKILL')
+  await expect(ui.row('default')).toHaveText([/api.*Service lost/s, /web.*Service lost/s])
+  await link(page, 'Overview').click()
+  await expect(problem(page, 'began')).toHaveText([/n1\s*Host down.*Affected:\s*api.*web/s])
+  await expect(ui.tile('Services available')).toContainText('0 of 2')
+  await expect(ui.tile('Services available')).toContainClass('bad')
+  await link(page, 'n1').click()
+  await expect(ui.row('n1')).toContainText(/Down.*Gone/s)
+  await ui.row('n1').getByRole('link', { name: 'Events' }).click()
+  await expect(ui.row('Bad:')).toHaveText([/n1/])
+})
+
+test('skipped ticks appear among the runs of a job', async ({ stage, page, ui }) => {
+  await stage.members()
+  await stage.run('problems threshold job-skips-ticks 1s')
+  stage.start('every --ttl 60 slow 1s -- sleep 3'.split(' '))
+
+  await stage.open('jobs')
+  await expect(ui.row('slow')).toContainText(/\d+ ticks? skipped/)
+  await ui.row('slow').getByRole('link').click()
+  await expect(page.locator('tbody')).toContainText(/Succeeded.*\d+ ticks? skipped.*Succeeded/s)
+  await expect(problem(page, 'Job skips ticks')).toContainText('began')
+})
+
+test('a stalled leader is marked, although it renews its lease', async ({ stage, page, ui }) => {
+  await stage.members()
+  stage.start('elect --ttl 60 scheduler ann'.split(' '))
+  const record = '.folkmoot/recipes/scheduler/election'
+  await expect.poll(() => stage.run(`get ${record}`)).toContain(record)
+
+  await stage.run(`put --ignore-lease ${record}`, `stalled ${Date.now()}`)
+
+  await stage.open('coordination')
+  await expect(ui.row('scheduler')).toContainText(/ann\s*Leader stalled/)
+  await expect(problem(page, 'Leader stalled')).toContainText('began')
+})
+
+test('the overview shows the free disk space, and marks a disk that fills up', async ({ stage, page, ui }) => {
+  await stage.members()
+  await stage.open('overview')
+  await expect(ui.tile('Database')).toContainText(/\d [MGT]B free on disk/)
+
+  const cluster = await stage.call('cluster/status')
+  const { status } = cluster.members[0]
+  await page.route('**/cluster/status', (route) => route.fulfill({ json: cluster }))
+  status.disk_free_bytes = status.disk_reserved_bytes + 1
+  await expect(ui.tile('Database')).toContainClass('warn')
+  status.disk_free_bytes = 0
+  await expect(ui.tile('Database')).toContainClass('bad')
+  await expect(ui.tile('Database')).toContainText('0 B free on disk')
+})
+
+test('a dismissed problem does not make the overview calm while a member is down', async ({ stage, ui }) => {
+  const members = await stage.members(3)
+  await deadLetters(stage, 'mail', 'receipt')
+  await stage.run('problems dismiss queue:mail queue-dead-letters')
+  await stage.open('overview')
+  await expect(ui.main).toContainText('No open problem')
+
+  for (const up of [2, 1]) {
+    members[up]!.kill('SIGKILL')
+    await expect(ui.tile('Members up')).toContainText(`${up} of 3`)
+    expect(await ui.main.innerText()).not.toContain('No open problem')
+  }
 })
 
 test('the overview does not say healthy while it cannot read the problems', async ({ stage, page, ui }) => {

@@ -8,6 +8,7 @@ test('pictures of the demo', async ({ stage, page }) => {
     await stage.open(address)
     await page.getByText(text).first().waitFor()
     if (name === 'overview') {
+      await page.getByText('Service below minimum').waitFor()
       // The services are counted last.
       await page.getByText('5 of 6').waitFor()
       await page.screenshot({ path: '../docs/console.png' })

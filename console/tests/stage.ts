@@ -156,6 +156,7 @@ function steps(page: Page) {
     dialog,
     row,
     button,
+    tile: (title: string) => page.locator('dl > div').filter({ has: page.getByText(title, { exact: true }) }),
     /** Fills and submits the dialog, and waits until it has succeeded. */
     async confirm(fields: Record<string, string> = {}) {
       const named = page.getByRole('dialog', { name: (await dialog.getAttribute('aria-label'))!, exact: true })
@@ -196,6 +197,7 @@ export const DEMO_PAGES = [
   ['services', 'services', 'storefront'],
   ['instances', 'services?service=payments', 'status 503'],
   ['instance', 'services?service=payments&instance=payments-1@demo', 'Events of the last'],
+  ['hosts', 'hosts', 'Running'],
   ['namespaces', 'configuration', 'Release 14'],
   ['values', 'configuration?namespace=checkout&tab=values', 'limits.burst'],
   ['items', 'configuration?namespace=checkout&item=limits.yaml', 'burst'],

@@ -29,23 +29,19 @@ export type Member = {
     revision: number
     size_bytes: number
     quota_bytes: number
+    /** Null on etcd. */
+    disk_free_bytes: number | null
+    /** With less free space, the disk counts as full. */
+    disk_reserved_bytes: number | null
   } | null
 }
 export type Cluster = {
   members: Member[]
   alarms: { member: string; kind: string }[]
-  advice: Advice[]
-}
-/** A problem of the store. */
-export type Advice = {
-  verdict: 'degraded' | 'failed'
-  problem: string
-  command: string
-  remedy: { condition: string; command: string } | null
 }
 export type Subject = {
-  kind: 'service' | 'config' | 'job' | 'election' | 'lock' | 'shards' | 'queue' | 'store'
-  /** Only a service has one. */
+  kind: 'service' | 'host' | 'config' | 'job' | 'election' | 'lock' | 'shards' | 'queue' | 'store'
+  /** Only services and hosts have one. */
   namespace?: string
   name: string
 }
@@ -58,6 +54,11 @@ export type Problem = {
   command: string
   revision: number
   is_dismissed: boolean
+  severity: 'warning' | 'critical'
+  /** A command that changes the cluster, and when to use it. */
+  remedy?: { condition: string; command: string } | null
+  /** The problems that this one has caused. They aren't listed on their own. */
+  effects?: Problem[]
 }
 export type TimelineEvent = {
   time_ms: number | null
@@ -68,6 +69,9 @@ export type TimelineEvent = {
   text: string
   author: string
   is_bad: boolean
+  /** The number of earlier events that this one replaces. */
+  folded: number
+  crash_loop: { crashes: number; since_ms: number | null } | null
 }
 export type Run = {
   attempt: number
@@ -76,6 +80,8 @@ export type Run = {
   error: string | null
   started_ms: number
   ended_ms: number | null
+  /** The ticks that were dropped right before this run. */
+  skipped: number
 }
 export type Job = {
   schedule: string | null
@@ -122,6 +128,16 @@ export type Service = {
   zones: string[]
 }
 export type Health = 'STARTING' | 'UP' | 'DEGRADED' | 'DRAINING' | 'DOWN' | 'MAINTENANCE'
+export type Host = {
+  namespace: string
+  name: string
+  address: string
+  has_agent: boolean
+  /** `DRAINING` means that the agent was stopped. */
+  health: Health
+  reason: string
+  since_ms: number | null
+}
 export type Instance = {
   id: string
   addr: string
@@ -276,7 +292,7 @@ export type Calls = {
     Release | null,
   ]
   'events/list': [
-    { seconds: number; selector: string | null; instance?: string },
+    { seconds: number; selector: string | null; instance?: string; only_failures?: boolean; is_unfolded?: boolean },
     { events: TimelineEvent[]; omitted: number; gap: string | null },
   ]
   'jobs/list': [{ filter: string }, States<Job>]
@@ -299,10 +315,14 @@ export type Calls = {
     { prefix: string; without_services: boolean },
     { problems: Problem[]; omitted: number; is_loading: boolean },
   ]
-  'problems/change': [{ action: 'dismiss' | 'restore' } & Pick<Problem, 'kind' | 'subject' | 'revision'>, null]
+  'problems/change': [
+    { action: 'dismiss' | 'restore' } & Pick<Problem, 'kind' | 'severity' | 'subject' | 'revision'>,
+    null,
+  ]
   'queues/list': [{ filter: string }, States<QueueCounts>]
   'queues/get': [{ name: string }, { counts: QueueCounts; oldest: Message[] }]
   'queues/change': [{ name: string; action: 'retry' | 'delete'; ids: Key[] }, null]
+  'services/hosts': [object, { rows: Host[]; unreadable: number; is_partial: boolean }]
   'services/list': [object, Rows<Service>]
   /** Each row is an `Instance` as JSON. */
   'services/instances': [{ namespace: string; service: string }, Rows<string>]

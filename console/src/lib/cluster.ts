@@ -1,6 +1,25 @@
 /** Conclusions from the status and the counters of the members. */
 
 import type { Activity, Member, Traffic } from './api'
+import { trouble } from './format'
+
+/** The thresholds of `folkmoot inspect`. */
+const QUOTA_WARNING_SHARE = 0.8
+const DISK_WARNING_RESERVES = 2
+
+export const highest = (members: Member[], name: 'index' | 'term' | 'revision' | 'size_bytes' | 'quota_bytes') =>
+  Math.max(0, ...members.map(({ status }) => status?.[name] ?? 0))
+
+/** Returns whether a member's quota and disk are full, or nearly so. */
+export function spaceTone(status: NonNullable<Member['status']>) {
+  const share = status.quota_bytes > 0 ? status.size_bytes / status.quota_bytes : 0
+  const free = status.disk_free_bytes ?? Infinity
+  const reserved = status.disk_reserved_bytes ?? 0
+  return {
+    quota: trouble({ bad: share >= 1, warn: share >= QUOTA_WARNING_SHARE }),
+    disk: trouble({ bad: free < reserved, warn: free < DISK_WARNING_RESERVES * reserved }),
+  }
+}
 
 /** Returns the leader that the members report for the newest term, unless it or a majority is down. */
 export function leaderOf(members: Member[]): Member | undefined {

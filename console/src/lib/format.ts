@@ -1,6 +1,16 @@
-/** Numbers, times, keys and commands as text. */
+/** Numbers, times, keys and commands as text, and the tones in which they appear. */
 
 import type { Key } from './api'
+
+export type Tone = 'ok' | 'warn' | 'bad' | 'idle'
+export type Trouble = 'warn' | 'bad' | undefined
+export type Tile = [title: string, value: string, note: string, options?: { href?: string; tone?: Trouble }]
+
+/** Returns the worst tone that applies. */
+export function trouble({ bad = false, warn = false }): Trouble {
+  if (bad) return 'bad'
+  return warn ? 'warn' : undefined
+}
 
 export const number = (value: number) => value.toLocaleString('en', { maximumFractionDigits: value < 10 ? 1 : 0 })
 

@@ -3,6 +3,7 @@
   import { app, call, confirm, link, mayWrite, param } from '../lib/app.svelte'
   import { count, sh } from '../lib/format'
   import { every, Live, problemsBelow } from '../lib/live.svelte'
+  import { selectorOf, titleOf, toneOf, worstOf } from '../lib/subjects'
   import Bar from '../parts/Bar.svelte'
   import Empty from '../parts/Empty.svelte'
   import Loaded from '../parts/Loaded.svelte'
@@ -19,6 +20,10 @@
   )
   const problems = problemsBelow(() => prefix.value, { withoutServices: true })
   const KINDS = ['election', 'lock', 'shards']
+  const worst = $derived(worstOf(problems.data?.problems))
+  /** A stalled leader still renews its lease, so its row would look healthy. */
+  const problemOf = ({ kind, name }: Lock) =>
+    kind === 'election' || kind === 'lock' ? worst.get(selectorOf({ kind, name })) : undefined
 
   function pageOf({ kind, name }: Lock) {
     if (kind === 'job') return link('jobs', { job: name })
@@ -73,7 +78,10 @@
               </td>
             {:else}
               {#if lock.token}
-                <td>{lock.holder}</td>
+                {const problem = $derived(problemOf(lock))}
+                <td>
+                  {lock.holder}{#if problem}<br /><span class={['tag', toneOf(problem)]}>{titleOf(problem)}</span>{/if}
+                </td>
                 <td><Time ms={lock.since_ms} /></td>
                 <td class="end">{lock.token}</td>
               {:else if lock.kind === 'blocked'}

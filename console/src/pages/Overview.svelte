@@ -2,8 +2,8 @@
   import { untrack } from 'svelte'
   import type { Activity } from '../lib/api'
   import { app, link } from '../lib/app.svelte'
-  import { leaderOf, rates } from '../lib/cluster'
-  import { count, number, size } from '../lib/format'
+  import { highest, leaderOf, rates, spaceTone } from '../lib/cluster'
+  import { number, size } from '../lib/format'
   import { every, Live, problemsBelow } from '../lib/live.svelte'
   import Bar from '../parts/Bar.svelte'
   import Chart from '../parts/Chart.svelte'
@@ -13,6 +13,7 @@
   import Status from '../parts/Status.svelte'
   import Table from '../parts/Table.svelte'
   import Tiles from '../parts/Tiles.svelte'
+  import { databaseTile, leaderTile, membersTile, servicesTile } from './overview/tiles'
 
   const CHART_SECONDS = 300
   const cluster = new Live('cluster/status', () => ({}), every(700))
@@ -21,7 +22,6 @@
   // Both calls read the whole registry, and the problems matter more.
   const hasProblemsLoaded = $derived(!!(problems.data ?? problems.error))
   const services = new Live('services/list', () => (hasProblemsLoaded ? {} : null), every(5000), { isHeavy: true })
-  const registered = $derived(services.data?.rows ?? [])
 
   let samples = $state.raw<(ReturnType<typeof rates> & { time: number })[]>([])
   let last: { data: Activity[]; time: number } | undefined
@@ -37,18 +37,12 @@
   const members = $derived(cluster.data?.members ?? [])
   const leader = $derived(leaderOf(members))
   const unknown = $derived(members.find(({ state }) => state === 'unknown'))
-  const isAllRead = $derived(!!cluster.data && !cluster.error && !unknown && !!problems.data && !problems.error)
-  const isHealthy = $derived(isAllRead && !cluster.data?.advice.length && !problems.data?.problems.length)
-  // A lost service has no instance, so only its problem counts it.
-  const lost = $derived(
-    problems.data?.problems.filter(({ kind, is_dismissed }) => kind === 'service-lost' && !is_dismissed).length ?? 0,
-  )
-  const most = (name: 'index' | 'term' | 'revision' | 'size_bytes' | 'quota_bytes') =>
-    Math.max(0, ...members.map(({ status }) => status?.[name] ?? 0))
-  const spare = $derived.by(() => {
-    const voters = members.filter(({ role }) => role === 'voter')
-    return voters.filter(({ state }) => state === 'up').length - Math.floor(voters.length / 2) - 1
-  })
+  const isAllRead = $derived(!!cluster.data && !cluster.error && !!problems.data && !problems.error)
+  // A member that has just stopped isn't a problem yet, but the cluster isn't healthy either.
+  const isAllUp = $derived(!!leader && members.every(({ state }) => state === 'up'))
+  const hasEtcd = $derived(members.some(({ status }) => status?.disk_free_bytes === null))
+  const isConclusive = $derived(isAllRead && isAllUp && !hasEtcd && !problems.data?.omitted)
+  const isHealthy = $derived(isConclusive && !problems.data?.problems.length)
 </script>
 
 <div class="row">
@@ -63,48 +57,27 @@
 </div>
 {#if problems.error}
   <div class="notice warn" role="alert">
-    <Status tone="warn" text="The problems of the applications could not be read: {problems.error.message}" />
+    <Status tone="warn" text="The problems could not be read: {problems.error.message}" />
     {#if problems.data?.problems.length}<p class="muted small">The list shows the last known state.</p>{/if}
   </div>
 {/if}
-<ProblemList problems={problems.data?.problems ?? []} omitted={problems.data?.omitted} advice={cluster.data?.advice} />
-{#if !hasProblemsLoaded}<p class="muted" aria-busy="true">Checking the applications…</p>{/if}
+<ProblemList problems={problems.data?.problems ?? []} omitted={problems.data?.omitted} {isConclusive} />
+{#if hasEtcd}
+  <div class="notice warn">
+    <Status
+      tone="warn"
+      text="Disks, limits, certificates and backups were not checked, because etcd doesn’t report them."
+    />
+  </div>
+{/if}
+{#if !hasProblemsLoaded}<p class="muted" aria-busy="true">Checking for problems…</p>{/if}
 <Loaded from={cluster}>
   <Tiles
     tiles={[
-      [
-        'Members up',
-        `${members.filter(({ state }) => state === 'up').length} of ${members.length}`,
-        unknown
-          ? 'others unknown'
-          : spare < 0
-            ? 'no quorum'
-            : `tolerates ${spare ? count(spare, 'failure') : 'no failure'}`,
-        link('cluster'),
-      ],
-      [
-        'Leader',
-        leader?.name ?? 'None',
-        `term ${number(most('term'))}, revision ${number(most('revision'))}`,
-        link('timeline', { subject: 'store:' }),
-      ],
-      [
-        'Services available',
-        services.data && !services.error
-          ? `${number(registered.filter(({ up, degraded }) => up + degraded).length)} of ${number(registered.length + lost)}`
-          : '–',
-        `${count(
-          registered.reduce((sum, { up }) => sum + up, 0),
-          'instance',
-        )} up${services.data?.is_partial ? ', in a part of the registry' : ''}`,
-        link('services'),
-      ],
-      [
-        'Database',
-        size(most('size_bytes')),
-        most('quota_bytes') ? `quota ${size(most('quota_bytes'))}` : 'no quota reported',
-        link('keys'),
-      ],
+      membersTile(members),
+      leaderTile(members),
+      servicesTile(services.error ? undefined : services.data, problems.data?.problems),
+      databaseTile(members),
     ]}
   />
   {#if activity.data?.every(({ counters }) => !counters)}
@@ -129,7 +102,7 @@
     <header><h2>Members</h2></header>
     <Table
       label="Members"
-      titles={['Name', 'State', 'Role', 'Address', 'Disk and quota', '>Lag in entries']}
+      titles={['Name', 'State', 'Role', 'Address', 'Database and quota', 'Free disk', '>Lag in entries']}
       rows={members}
       id={(member) => member.id}
     >
@@ -137,13 +110,20 @@
         <MemberState {member} {leader} />
         <td class="mono">{member.client_urls.join(' ')}</td>
         {#if member.status}
-          {const { size_bytes, quota_bytes, applied_index } = $derived(member.status)}
+          {const { size_bytes, quota_bytes, disk_free_bytes, applied_index } = $derived(member.status)}
+          {const { quota, disk } = $derived(spaceTone(member.status))}
           <td>
-            {#if quota_bytes > 0}<Bar total={quota_bytes} parts={{ accent: size_bytes }} />{/if}{size(size_bytes)}
+            {#if quota_bytes > 0}<Bar total={quota_bytes} parts={{ [quota ?? 'accent']: size_bytes }} />{/if}{size(
+              size_bytes,
+            )}
           </td>
-          <td class="end">{number(Math.max(0, most('index') - applied_index))}</td>
+          {const free = $derived(disk_free_bytes === null ? '–' : size(disk_free_bytes))}
+          <td>
+            {#if disk}<Status tone={disk} text={free} />{:else}{free}{/if}
+          </td>
+          <td class="end">{number(Math.max(0, highest(members, 'index') - applied_index))}</td>
         {:else}
-          <td colspan="2" class="muted wrap">{member.reason}</td>
+          <td colspan="3" class="muted wrap">{member.reason}</td>
         {/if}
       {/snippet}
     </Table>

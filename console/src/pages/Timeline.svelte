@@ -11,8 +11,14 @@
   ] as const
   const since = param('since')
   const subject = param('subject')
+  const failures = param('failures')
+  const unfolded = param('unfolded')
   const period = $derived(PERIODS.find(({ name }) => name === since.value) ?? PERIODS[1])
 </script>
+
+{#snippet toggle(text: string, option: { value: string })}
+  <button aria-pressed={!!option.value} onclick={() => (option.value = option.value ? '' : 'yes')}>{text}</button>
+{/snippet}
 
 <div class="row">
   <h1 class="grow">Timeline</h1>
@@ -28,5 +34,15 @@
   <select aria-label="Period" bind:value={() => period.name, (name) => (since.value = name)}>
     {#each PERIODS as { name, text }}<option value={name}>{text}</option>{/each}
   </select>
+  {@render toggle('Failures only', failures)}
+  {@render toggle('Show repeats', unfolded)}
 </div>
-<Events title="{period.text}, newest first" query={{ seconds: period.seconds, selector: subject.value || null }} />
+<Events
+  title="{period.text}, newest first"
+  query={{
+    seconds: period.seconds,
+    selector: subject.value || null,
+    only_failures: !!failures.value,
+    is_unfolded: !!unfolded.value,
+  }}
+/>

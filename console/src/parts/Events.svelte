@@ -1,11 +1,10 @@
 <!-- @component The events of a period, newest first. -->
 <script lang="ts">
   import type { Calls } from '../lib/api'
-  import { link } from '../lib/app.svelte'
-  import { type EventRow, foldRuns } from '../lib/events'
-  import { count } from '../lib/format'
+  import { here, link } from '../lib/app.svelte'
+  import { count, number } from '../lib/format'
   import { every, Live } from '../lib/live.svelte'
-  import { eventsOf, nameOf, pageOf } from '../lib/subjects'
+  import { nameOf, pageOf, selectorOf } from '../lib/subjects'
   import Loaded from './Loaded.svelte'
   import Status from './Status.svelte'
   import Table from './Table.svelte'
@@ -17,23 +16,30 @@
 
 <Loaded from={list}>
   {#snippet children({ events, omitted, gap })}
-    {const rows: EventRow[] = $derived(query.selector ? events : foldRuns(events))}
     {#if gap}<div class="notice warn"><Status tone="warn" text={gap} /></div>{/if}
     <section class="card">
       <header><h2>{title}</h2></header>
       <Table
         label="Events"
         titles={['Time', 'Event', 'Subject', 'Author']}
-        rows={rows.toReversed()}
+        rows={events.toReversed()}
         id={({ revision, time_ms, text }) => `${revision} ${time_ms} ${text}`}
-        empty="No event is recorded for this period."
+        empty="No {query.only_failures ? 'failure' : 'event'} is recorded for this period."
       >
-        {#snippet cells({ time_ms, text, subject, instance, author, is_bad, folded })}
+        {#snippet cells({ time_ms, text, subject, instance, author, is_bad, folded, crash_loop })}
           <td><Time ms={time_ms} withClock /></td>
           <td class="wrap long">
             {#if is_bad}<span class="unseen">Bad:</span><Status tone="bad" {text} />{:else}{text}{/if}
             {#if folded}
-              <div><a class="small" href={eventsOf(subject)}>{count(folded, 'more run')} ended like this</a></div>
+              {const href = $derived(here({ subject: selectorOf(subject), unfolded: 'yes' }))}
+              <div class="small">
+                {#if crash_loop}
+                  <span class="tag bad">Crash loop</span>
+                  <a {href}>{number(crash_loop.crashes)} crashes since <Time ms={crash_loop.since_ms} withClock /></a>
+                {:else}
+                  <a {href}>{number(folded)} more like this</a>
+                {/if}
+              </div>
             {/if}
           </td>
           <td>

@@ -1,16 +1,21 @@
 <!-- @component Problems, each with its subject, start, cause and next step. Dismissed ones are folded away. -->
 <script lang="ts">
-  import type { Advice, Problem } from '../lib/api'
-  import { call, confirm, link, mayWrite } from '../lib/app.svelte'
+  import type { Problem } from '../lib/api'
+  import { call, confirm, mayWrite } from '../lib/app.svelte'
   import { count, number, sh, toKey } from '../lib/format'
-  import { eventsOf, nameOf, pageOf, prefixOf, selectorOf, titleOf } from '../lib/subjects'
+  import { eventsOf, nameOf, pageOf, prefixOf, selectorOf, titleOf, toneOf } from '../lib/subjects'
   import Command from './Command.svelte'
   import Status from './Status.svelte'
   import Time from './Time.svelte'
 
-  /** `advice` has the problems of the store. `omitted` counts those that the backend has left out. */
-  type Props = { problems: Problem[]; advice?: Advice[]; omitted?: number }
-  const { problems, advice = [], omitted = 0 }: Props = $props()
+  type Props = {
+    problems: Problem[]
+    /** The number of problems that the backend has left out. */
+    omitted?: number
+    /** Whether the list is whole and current, and the cluster is up. Only then may it say that nothing is open. */
+    isConclusive?: boolean
+  }
+  const { problems, omitted = 0, isConclusive = false }: Props = $props()
   const PORTION = 20
   let shown = $state(PORTION)
   const open = $derived(problems.filter(({ is_dismissed }) => !is_dismissed))
@@ -20,7 +25,7 @@
     subject.kind !== 'store' && mayWrite(toKey(`.folkmoot/recipes/${prefixOf(subject)}`))
 
   function toggle(problem: Problem) {
-    const { kind, subject, revision, is_dismissed } = problem
+    const { kind, severity, subject, revision, is_dismissed } = problem
     const action = is_dismissed ? 'restore' : 'dismiss'
     const button = is_dismissed ? 'Restore' : 'Dismiss'
     confirm({
@@ -30,7 +35,7 @@
         : 'The problem no longer counts, for any user and in the metric of the members. A new occurrence appears again.',
       button,
       command: () => sh`folkmoot problems ${action} ${selectorOf(subject)} ${kind}`,
-      run: () => call('problems/change', { action, kind, subject, revision }),
+      run: () => call('problems/change', { action, kind, severity, subject, revision }),
       done: is_dismissed ? 'Restored' : 'Dismissed',
     })
   }
@@ -38,11 +43,11 @@
 
 {#snippet entries(list: Problem[])}
   {#each list.slice(0, shown) as problem}
-    {const { subject, is_dismissed } = $derived(problem)}
+    {const { subject, is_dismissed, remedy, effects = [] } = $derived(problem)}
     <li>
       <div class="row">
         <a class="subject" href={pageOf(subject)}>{nameOf(subject) || 'Cluster'}</a>
-        <Status tone={is_dismissed ? 'idle' : 'bad'} text={titleOf(problem)} />
+        <Status tone={toneOf(problem)} text={titleOf(problem)} />
         <span class="grow muted small">
           {#if problem.since_ms}began <Time ms={problem.since_ms} withClock />{:else}start not recorded{/if}
         </span>
@@ -52,10 +57,29 @@
         {/if}
       </div>
       <p>{problem.cause}</p>
+      {#if effects.length}
+        <div class="row small">
+          <span class="muted">Affected:</span>
+          {#each effects.slice(0, PORTION) as effect}
+            <span>
+              <a href={pageOf(effect.subject)}>{nameOf(effect.subject)}</a> <span class="tag">{titleOf(effect)}</span>
+            </span>
+          {/each}
+          {#if effects.length > PORTION}and {number(effects.length - PORTION)} more{/if}
+        </div>
+      {/if}
       <div class="step">
         <p class="muted small">{problem.next_step}</p>
         {#if problem.command}<Command text={problem.command} />{/if}
       </div>
+      {#if remedy}
+        {#key remedy.condition}
+          <details>
+            <summary class="muted">{remedy.condition}</summary>
+            <Command text={remedy.command} />
+          </details>
+        {/key}
+      {/if}
     </li>
   {/each}
   {#if list.length > shown}
@@ -68,32 +92,11 @@
   {/if}
 {/snippet}
 
-{#if advice.length || problems.length}
-  {const total = $derived(advice.length + open.length)}
+{#if problems.length}
+  {const calm = $derived(isConclusive ? 'No open problem' : 'Dismissed problems')}
   <section class="card" aria-label="Problems">
-    <header><h2>{total ? count(total, 'problem') : 'No open problem'}</h2></header>
-    <ul>
-      {#each advice as { verdict, problem, command, remedy }, index}
-        <li>
-          <div class="row">
-            <a class="subject" href={link('cluster')}>Cluster</a>
-            <Status tone={verdict === 'failed' ? 'bad' : 'warn'} text={problem} />
-            <span class="grow"></span>
-            <a class="small action" href={link('timeline', { subject: 'store:' })}>Events</a>
-          </div>
-          {#if remedy || command !== advice[index + 1]?.command}<Command text={command} />{/if}
-          {#if remedy}
-            {#key remedy.condition}
-              <details>
-                <summary class="muted">{remedy.condition}</summary>
-                <Command text={remedy.command} />
-              </details>
-            {/key}
-          {/if}
-        </li>
-      {/each}
-      {@render entries(open)}
-    </ul>
+    <header><h2>{open.length ? count(open.length, 'problem') : calm}</h2></header>
+    <ul>{@render entries(open)}</ul>
     {#if dismissed.length}
       <details class="dismissed">
         <summary class="muted">{number(dismissed.length)} dismissed</summary>

@@ -4,8 +4,9 @@
   import idle from '@lucide/svelte/icons/circle-dashed'
   import bad from '@lucide/svelte/icons/octagon-x'
   import warn from '@lucide/svelte/icons/triangle-alert'
+  import type { Tone } from '../lib/format'
 
-  const { tone, text }: { tone: 'ok' | 'warn' | 'bad' | 'idle'; text: string } = $props()
+  const { tone, text }: { tone: Tone; text: string } = $props()
   const Icon = $derived({ ok, warn, bad, idle }[tone])
 </script>
 

@@ -1,14 +1,20 @@
 <!-- @component The main figures of a page. -->
 <script lang="ts">
-  const { tiles }: { tiles: [title: string, value: string, note: string, href?: string][] } = $props()
+  import type { Tile } from '../lib/format'
+  import Status from './Status.svelte'
+
+  const { tiles }: { tiles: Tile[] } = $props()
   /** A longer value, such as an address, gets a smaller font. */
   const SHORT_MAX = 14
 </script>
 
 <dl>
-  {#each tiles as [title, value, note, href]}
-    <div class="card">
-      <dt class="muted small">{title}</dt>
+  {#each tiles as [title, value, note, options]}
+    {const { href, tone } = $derived(options ?? {})}
+    <div class={['card', tone, { notice: tone }]}>
+      <dt class="muted small">
+        {#if tone}<Status {tone} text={title} />{:else}{title}{/if}
+      </dt>
       <dd class={['value', { long: value.length > SHORT_MAX }]}>
         {#if href}<a {href}>{value}</a>{:else}{value}{/if}
       </dd>
@@ -32,6 +38,10 @@
     font-weight: 600;
     line-height: 1.3;
     overflow-wrap: anywhere;
+  }
+  .notice .value,
+  .notice a {
+    color: var(--tone);
   }
   .long {
     font-size: var(--normal);

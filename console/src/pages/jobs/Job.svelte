@@ -2,12 +2,13 @@
 <script lang="ts">
   import type { Subject } from '../../lib/api'
   import { app, call, confirm, link, mayWrite } from '../../lib/app.svelte'
-  import { duration, sh, toKey } from '../../lib/format'
+  import { count, duration, number, sh, toKey, trouble } from '../../lib/format'
   import { every, Live, problemsBelow } from '../../lib/live.svelte'
   import { eventsOf, prefixOf } from '../../lib/subjects'
   import Empty from '../../parts/Empty.svelte'
   import Loaded from '../../parts/Loaded.svelte'
   import ProblemsOf from '../../parts/ProblemsOf.svelte'
+  import Status from '../../parts/Status.svelte'
   import Table from '../../parts/Table.svelte'
   import Tiles from '../../parts/Tiles.svelte'
   import Time from '../../parts/Time.svelte'
@@ -20,6 +21,9 @@
   const live = new Live('jobs/get', () => ({ name }), every(1000))
   const problems = problemsBelow(() => prefixOf(subject))
   const job = $derived(live.data?.state)
+  const runs = $derived(job?.runs ?? [])
+  const skipped = $derived(runs.reduce((sum, run) => sum + run.skipped, 0))
+  const rows = $derived(runs.flatMap((run) => [{ run, isGap: false }, ...(run.skipped ? [{ run, isGap: true }] : [])]))
 
   const actions = {
     run: {
@@ -60,10 +64,11 @@
       tiles={[
         ['Next tick', nextTick(job, app.now), job.is_requested ? 'an extra run is requested' : ''],
         ['Schedule', job.schedule ?? 'Unknown', ''],
-        ['Replicas', String(job.replicas), ''],
+        ['Replicas', String(job.replicas), '', { tone: trouble({ warn: !job.replicas && !job.is_paused }) }],
         success
           ? ['Last success', `${duration(Math.max(0, app.now - (success.ended_ms ?? success.started_ms)))} ago`, '']
           : ['Last success', 'None', 'among the kept runs'],
+        ['Skipped ticks', number(skipped), 'among the kept runs', { tone: trouble({ warn: !!runs[0]?.skipped }) }],
       ]}
     />
     <section class="card">
@@ -71,18 +76,23 @@
       <Table
         label="Runs"
         titles={['Started', 'State', 'Duration', 'Error', '>Attempt', 'Runner']}
-        rows={job.runs}
-        id={({ started_ms, attempt }) => `${started_ms} ${attempt}`}
+        {rows}
+        id={({ run, isGap }) => `${run.started_ms} ${run.attempt} ${isGap}`}
         empty="The job has not run yet."
       >
-        {#snippet cells(run)}
-          {const end = $derived(run.state === 'running' ? app.now : run.ended_ms)}
-          <td><Time ms={run.started_ms} withClock /></td>
-          <td><RunState {run} /></td>
-          <td>{end ? duration(Math.max(0, end - run.started_ms)) : '–'}</td>
-          <td class="wrap">{run.error ?? ''}</td>
-          <td class="end">{run.attempt}</td>
-          <td class="mono">{run.runner}</td>
+        {#snippet cells({ run, isGap })}
+          {#if isGap}
+            <td></td>
+            <td colspan="5"><Status tone="warn" text="{count(run.skipped, 'tick')} skipped" /></td>
+          {:else}
+            {const end = $derived(run.state === 'running' ? app.now : run.ended_ms)}
+            <td><Time ms={run.started_ms} withClock /></td>
+            <td><RunState {run} /></td>
+            <td>{end ? duration(Math.max(0, end - run.started_ms)) : '–'}</td>
+            <td class="wrap">{run.error ?? ''}</td>
+            <td class="end">{run.attempt}</td>
+            <td class="mono">{run.runner}</td>
+          {/if}
         {/snippet}
       </Table>
     </section>

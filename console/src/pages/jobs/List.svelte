@@ -34,7 +34,12 @@
             <td><a href={link('jobs', { job: name })}>{name}</a></td>
             {#if job}
               {#if job.runs[0]}
-                <td><RunState run={job.runs[0]} /></td>
+                <td>
+                  <RunState run={job.runs[0]} />
+                  {#if job.runs[0].skipped}<span class="tag warn">
+                      {count(job.runs[0].skipped, 'tick')} skipped
+                    </span>{/if}
+                </td>
                 <td><Time ms={job.runs[0].started_ms} withClock /></td>
               {:else}
                 <td class="muted">none yet</td><td>–</td>

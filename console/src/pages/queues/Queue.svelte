@@ -2,7 +2,7 @@
 <script lang="ts">
   import type { Message, Subject } from '../../lib/api'
   import { call, confirm, link, mayWrite } from '../../lib/app.svelte'
-  import { capital, count, number, sh, size, toKey } from '../../lib/format'
+  import { capital, count, number, sh, size, toKey, trouble } from '../../lib/format'
   import { every, Live, problemsBelow } from '../../lib/live.svelte'
   import { eventsOf, prefixOf } from '../../lib/subjects'
   import Loaded from '../../parts/Loaded.svelte'
@@ -91,7 +91,7 @@
         ['Messages', number(counts.messages), 'not acknowledged yet'],
         ['Held', number(counts.held), 'by a receiver'],
         ['Retrying', number(counts.retrying), 'after a failure'],
-        ['Dead letters', number(counts.dead), 'without attempts left'],
+        ['Dead letters', number(counts.dead), 'without attempts left', { tone: trouble({ warn: counts.dead > 0 }) }],
       ]}
     />
     {const dead = $derived(oldest.filter(({ state }) => state === 'dead'))}

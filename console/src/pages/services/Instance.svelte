@@ -84,5 +84,5 @@
 </Loaded>
 <Events
   title="Events of the last 24 hours, newest first"
-  query={{ seconds: DAY_SECONDS, selector: selectorOf(subject), instance: id }}
+  query={{ seconds: DAY_SECONDS, selector: selectorOf(subject), instance: id, is_unfolded: true }}
 />

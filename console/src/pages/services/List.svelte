@@ -1,9 +1,9 @@
 <script lang="ts">
   import type { Service } from '../../lib/api'
   import { app, link, param } from '../../lib/app.svelte'
-  import { count, matches, number } from '../../lib/format'
+  import { count, matches, number, trouble } from '../../lib/format'
   import { changes, Live, problemsBelow } from '../../lib/live.svelte'
-  import { selectorOf, service as subjectOf, titleOf, worstOf } from '../../lib/subjects'
+  import { lostServices, selectorOf, service as subjectOf, titleOf, worstOf } from '../../lib/subjects'
   import Bar from '../../parts/Bar.svelte'
   import Empty from '../../parts/Empty.svelte'
   import Loaded from '../../parts/Loaded.svelte'
@@ -22,18 +22,7 @@
   const worst = $derived(worstOf(problems.data?.problems))
   const unchecked = $derived(problems.data?.problems.filter(({ kind }) => kind === 'unchecked') ?? [])
   const problemOf = ({ namespace, name }: Service) => worst.get(selectorOf(subjectOf(namespace, name)))
-  /** A lost service has no key left, so only its problem names it. */
-  const lost = $derived.by(() => {
-    const listed = new Set(services.data?.rows.map(({ namespace, name }) => selectorOf(subjectOf(namespace, name))))
-    const missing = [...worst.values()].filter(
-      ({ subject }) => subject.kind === 'service' && !listed.has(selectorOf(subject)),
-    )
-    const nothing = { up: 0, degraded: 0, down: 0, paused: 0, versions: [], zones: [] }
-    // A partial list lacks services that still have instances.
-    return missing
-      .filter(({ kind }) => kind === 'service-lost' || !services.data?.is_partial)
-      .map(({ subject: { namespace = '', name } }): Service => ({ namespace, name, ...nothing }))
-  })
+  const lost = $derived(services.data ? lostServices(services.data, problems.data?.problems) : [])
   const filter = param('filter')
   const states = [
     { tone: 'bad', text: 'Unavailable' },
@@ -49,6 +38,7 @@
   const all = $derived([...lost, ...(services.data?.rows ?? [])].sort((a, b) => rank(a) - rank(b)))
   const sum = (of: (service: Service) => number | boolean) =>
     number(all.reduce((sum, service) => sum + Number(of(service)), 0))
+  const hasRank = (wanted: number) => all.some((service) => rank(service) === wanted)
   const rows = $derived(
     all.filter((one) =>
       matches(filter.value, one.name, one.namespace, states[rank(one)].text, ...one.versions, ...one.zones),
@@ -72,8 +62,18 @@
             `in ${count(new Set(all.map(({ namespace }) => namespace)).size, 'namespace')}`,
           ],
           ['Instances', sum(total), `${sum(({ up }) => up)} up`],
-          ['Degraded', sum((one) => rank(one) === 1), 'services that work in part'],
-          ['Unavailable', sum((one) => rank(one) === 0), 'services without a working one'],
+          [
+            'Degraded',
+            sum((one) => rank(one) === 1),
+            'services that work in part',
+            { tone: trouble({ warn: hasRank(1) }) },
+          ],
+          [
+            'Unavailable',
+            sum((one) => rank(one) === 0),
+            'services without a working one',
+            { tone: trouble({ bad: hasRank(0) }) },
+          ],
         ]}
       />
       <section class="card">
