@@ -2,17 +2,16 @@
 
 import contextlib
 import itertools
-import json
 import os
 import re
 import threading
 import time
 import urllib.error
-import urllib.request
 from pathlib import Path
 
 import pytest
-from harness import HANG_SECONDS, b64, until
+from browser import LOAD_SECONDS_MAX, console, new_browser
+from harness import b64, until
 from incidents import Store
 
 PER_SERVICE = 50
@@ -23,7 +22,6 @@ TXNS_PER_SECOND = 10
 # A prime, so that the changes reach all instances.
 STRIDE = 7919
 STEADY_SECONDS = 10
-LOAD_SECONDS_MAX = 300
 SHORT = '{"Addr":"h:1","Metadata":{"health":"UP"}}'
 ORDINARY = (
     '{"Op":0,"Addr":"10.0.0.7:8080","Metadata":{"addr":"10.0.0.7","attrs":{},"health":"UP","id":"host-1234",'
@@ -74,25 +72,6 @@ class Registry:
         finally:
             is_done.set()
             thread.join()
-
-
-def console(url, name, browser=None, **arguments):
-    """Makes a call of the console, and repeats it during a first read, as a page does."""
-    headers = {"Origin": url, "Content-Type": "application/json"}
-    request = urllib.request.Request(f"{url}/console/api/{name}", json.dumps(arguments).encode(), headers)
-
-    def call():
-        with (browser or new_browser()).open(request, timeout=HANG_SECONDS) as response:
-            return json.load(response)
-
-    end = time.monotonic() + LOAD_SECONDS_MAX
-    while (result := call()) and result.get("is_loading"):
-        assert time.monotonic() < end
-    return result
-
-
-def new_browser():
-    return urllib.request.build_opener(urllib.request.ProxyHandler({}), urllib.request.HTTPCookieProcessor())
 
 
 @contextlib.contextmanager

@@ -1,4 +1,4 @@
-"""Checks that healthy deployments cause no problem, and measures the list of problems in a large store."""
+"""Checks that healthy deployments cause no problem or alert, and measures the list of problems in a large store."""
 
 import json
 import os
@@ -7,8 +7,9 @@ import time
 from pathlib import Path
 
 import pytest
-from harness import b64, start_all, until
+from harness import FOLKMOOT, b64, until
 from incidents import FOREVER, Store, stop
+from production import POLL_SECONDS, Production, Prometheus
 
 pytestmark = pytest.mark.nightly
 
@@ -19,6 +20,10 @@ INSTANCES_PER_SERVICE = 20
 JOBS = 1000
 TXN_OPS = 128
 IDLE_SECONDS = 120
+# Without FOLKMOOT_PREVIOUS, this build is upgraded to itself, acting as a later release with a new format.
+PREVIOUS = os.environ.get("FOLKMOOT_PREVIOUS")
+OLD_RELEASE = PREVIOUS or FOLKMOOT
+NEW_RELEASE = FOLKMOOT if PREVIOUS else ["env", "UNSAFE_FOLKMOOT_NEXT_FORMAT=1", FOLKMOOT]
 
 
 def start_application(store, number):
@@ -31,7 +36,7 @@ def start_application(store, number):
         store.start(
             "config", "exec", "shop", "--prefix=APP_", f"--id=shop-{number}", "--min-uptime=1s", "--", *FOREVER
         ),
-        store.start("every", f"locker-{number % REPLICAS}", "1s", "--", *lock_briefly(store)),
+        store.start("every", f"locker-{number % REPLICAS}", "10s", "--", *lock_briefly(store)),
     ]
     until(lambda: f"shop-{number}" in store.run("registry", "list", "shop"))
     return processes
@@ -41,9 +46,11 @@ def lock_briefly(store):
     return store.site.folkmoot, *store.flags, "--command-timeout=60s", "lock", "ledger", "sleep", "0.2"
 
 
-def test_ten_rolling_deployments_and_a_restart_of_each_member_cause_no_problem(site):
-    members = start_all(site.cluster(3))
-    store = Store(*members)
+def test_ten_rolling_deployments_and_a_rolling_upgrade_cause_no_problem_and_no_alert(site):
+    production = Production(site, OLD_RELEASE).start()
+    production.start_agent("web")
+    prometheus = Prometheus(production)
+    store = production.operator
     store.run("config", "set", "shop", "version", 0)
     replicas = [start_application(store, number) for number in range(REPLICAS)]
     store.run("registry", "expect", "shop", "--min", REPLICAS)
@@ -68,9 +75,11 @@ def test_ten_rolling_deployments_and_a_restart_of_each_member_cause_no_problem(s
             for index in range(REPLICAS):
                 replicas.append(start_application(store, deployment * REPLICAS + index))
                 stop(*replicas.pop(0))
-        for member in members:
-            member.stop()
-            member.start()
+            if deployment == 1:
+                production.restart_members(NEW_RELEASE)
+                stop(production.agent)
+                production.start_agent("web")
+        store.run("upgrade", "finalize")
 
         # A false crash would appear only after a TTL and a threshold.
         time.sleep(90)
@@ -80,7 +89,17 @@ def test_ten_rolling_deployments_and_a_restart_of_each_member_cause_no_problem(s
         observer.join()
 
     print(f"\n{len(seen)} problems in {samples} lists")
+    # A pending alert must go away, because it may need longer to fire than this test runs.
+    until(lambda: not prometheus.query('ALERTS{alertstate="pending"}') or time.sleep(POLL_SECONDS))
+    fired = prometheus.fired()
+    print(f"alerts during {DEPLOYMENTS} healthy deployments and a rolling upgrade: {len(fired)}", *fired, sep="\n")
     assert seen == []
+    assert fired == []
+    assert store.problems() == []
+
+    # The silence counts only if Prometheus has seen everything.
+    prometheus.scrapes_all()
+    assert prometheus.query("folkmoot_problems")
 
 
 def put_all(member, pairs, lease=0):

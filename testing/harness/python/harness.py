@@ -29,6 +29,7 @@ import os
 import random
 import signal
 import socket
+import ssl
 import subprocess
 import sys
 import tempfile
@@ -249,6 +250,8 @@ class Member:
         """The URL for other members."""
         self.listen_peer: str | None = None
         """The URLs on which it listens for other members, if they differ from `peer`."""
+        self.tls: ssl.SSLContext | None = None
+        """If set, `url` is https, and requests use this context. The member's own certificate belongs in `flags`."""
         self.initial_cluster = f"{name}={self.peer}"
         self.process: subprocess.Popen[str] | None = None
         self._log_start = 0
@@ -256,7 +259,8 @@ class Member:
     @property
     def url(self) -> str:
         """The URL for clients."""
-        return f"http://{self.endpoint}"
+        scheme = "https" if self.tls else "http"
+        return f"{scheme}://{self.endpoint}"
 
     def identity(self) -> list[object]:
         """Returns the flags that a server, a restore and an import share."""
@@ -360,7 +364,7 @@ class Member:
         """
         headers = {"Authorization": token} if token else {}
         try:
-            with contextlib.closing(http.client.HTTPConnection(self.endpoint, timeout=HANG_SECONDS)) as connection:
+            with contextlib.closing(self._connect()) as connection:
                 connection.request("POST" if body else "GET", path, body, headers)
                 response = connection.getresponse()
                 content = response.read()
@@ -369,6 +373,11 @@ class Member:
         if response.status != http.client.OK:
             raise ErrorResponse(path, response.status, content)
         return content
+
+    def _connect(self) -> http.client.HTTPConnection:
+        if self.tls:
+            return http.client.HTTPSConnection(self.endpoint, timeout=HANG_SECONDS, context=self.tls)
+        return http.client.HTTPConnection(self.endpoint, timeout=HANG_SECONDS)
 
     def call(self, path: str, token: str | None = None, **fields: object) -> Any:
         """Calls a method of the JSON gateway, such as `kv/range`. Raises as `request` does."""
