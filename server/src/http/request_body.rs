@@ -246,6 +246,9 @@ impl<B: Body<Data = Bytes, Error: Into<BoxError>> + Unpin> Body for CountedReque
         }
 
         let frame = ready!(Pin::new(&mut self.body).poll_frame(cx));
+        if matches!(frame, Some(Err(_))) {
+            RequestContext::with(|call| call.is_abandoned = true);
+        }
         if let Some(Ok(frame)) = &frame
             && let Some(method) = self.method
             && let Some(data) = frame.data_ref()

@@ -58,6 +58,8 @@ pub struct RequestContext {
     /// While the handler runs: its start, and the duration from which it is reported as slow.
     handling: Option<(Instant, Duration)>,
     span: Option<Box<RequestSpan>>,
+    /// Whether the client reset the stream or disconnected before it had sent the whole request.
+    pub is_abandoned: bool,
 }
 
 impl RequestContext {
@@ -87,6 +89,7 @@ impl RequestContext {
             arrived: None,
             handling: None,
             span: None,
+            is_abandoned: false,
         }
     }
 
@@ -153,6 +156,8 @@ impl RequestContext {
         let Some(method) = self.method.take() else { return };
         let Some(metrics) = &self.metrics else { return };
 
+        // tonic reports an abandoned request as `INTERNAL` or `UNKNOWN`, which alerts take for the member's fault.
+        let code = if self.is_abandoned { Code::Cancelled } else { code };
         metrics.calls.methods[method as usize].handled[code as usize].increment();
         if let Some(start) = self.arrived
             && let Some(handling) = &metrics.calls.handling

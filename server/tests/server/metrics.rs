@@ -105,6 +105,47 @@ async fn a_watch_of_a_disconnected_client_counts_as_cancelled() {
     tokio::time::timeout(Duration::from_secs(30), counted).await.expect("all are counted");
 }
 
+/// Waits until a counter is above zero for a method, and returns the line of that series.
+async fn first_count(server: &TestServer, counter: &str, method: &str) -> String {
+    let label = format!("grpc_method=\"{method}\"");
+    let is_counted =
+        |line: &&str| line.starts_with(counter) && line.contains(&label) && !line.ends_with(" 0");
+    let counted = async {
+        loop {
+            if let Some(line) = metrics(server).await.lines().find(is_counted) {
+                return line.to_owned();
+            }
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(30), counted).await.expect("the call is counted")
+}
+
+#[tokio::test]
+async fn a_request_that_its_client_abandons_counts_as_cancelled() {
+    for disconnects in [false, true] {
+        let server = TestServer::start();
+        for (service, method) in [("Maintenance", "Status"), ("Lease", "LeaseRevoke"), ("KV", "Put")] {
+            let stream = TcpStream::connect(server.addr()).await.unwrap();
+            let (mut client, connection) = h2::client::handshake(stream).await.unwrap();
+            let connection = tokio::spawn(connection);
+            let call = http::Request::post(format!("http://a/etcdserverpb.{service}/{method}"))
+                .header("content-type", "application/grpc");
+            let (_response, mut body) = client.send_request(call.body(()).unwrap(), false).unwrap();
+            first_count(&server, "grpc_server_started_total", method).await;
+
+            if disconnects {
+                connection.abort();
+            } else {
+                body.send_reset(h2::Reason::CANCEL);
+            }
+
+            let handled = first_count(&server, "grpc_server_handled_total", method).await;
+            assert!(handled.contains("grpc_code=\"Canceled\""), "{handled}");
+        }
+    }
+}
+
 #[tokio::test]
 async fn an_unread_response_over_http_1_counts_as_memory_of_its_connection() {
     let server = TestServer::start();
