@@ -75,6 +75,8 @@ pub(super) struct Departure {
     pub create_revision: i64,
     /// The name of the host, if the record has expired with the lease of its agent.
     pub agent: Option<String>,
+    /// Whether the instance was `DOWN` already.
+    pub was_down: bool,
 }
 
 /// A change of the state of one instance.
@@ -211,8 +213,14 @@ impl Service {
                 ending,
                 create_revision: deletion.create_revision,
                 agent: last.as_ref().filter(|_| has_expired).and_then(ending::agent_of),
+                was_down: last.is_some_and(|last| last.health == Health::Down),
             });
         }
+    }
+
+    /// Returns whether the instance that left last was `DOWN` already.
+    pub fn was_down(&self) -> bool {
+        self.departure.as_ref().is_some_and(|departure| departure.was_down)
     }
 
     pub fn forget_steps_before(&mut self, time_ms: i64) {

@@ -77,8 +77,8 @@ pub(super) fn judge(
 fn cause_of<'a>(problem: &Problem, service: &'a Service) -> Option<&'a Departure> {
     let departure = service.departure.as_ref()?;
     let is_shortage = matches!(problem.kind, ProblemKind::ServiceLost | ProblemKind::ServiceBelowMinimum);
-    let is_explained =
-        is_shortage && departure.at.revision >= problem.revision && service.count(State::Down) == 0;
+    let has_own_cause = departure.was_down || service.count(State::Down) > 0;
+    let is_explained = is_shortage && departure.at.revision >= problem.revision && !has_own_cause;
     is_explained.then_some(departure)
 }
 
@@ -308,6 +308,28 @@ mod tests {
         fleet.put("prod/web/b", "n2", "UP").note("prod/web/.expected", 3).expire(&[HOST, API, WEB]);
 
         assert_eq!(names(&fleet.after(10)), "n1 web");
+    }
+
+    #[test]
+    fn a_service_that_was_down_stays_in_the_list_when_its_agent_dies() {
+        let mut fleet = Fleet::running();
+        assert_eq!(names(&fleet.put(WEB, "N1", "DOWN").after(60)), "web");
+
+        assert_eq!(names(&fleet.expire(&[HOST, API, WEB]).after(0)), "web");
+        assert_eq!(names(&fleet.after(10)), "n1 web");
+    }
+
+    #[test]
+    fn a_service_that_flaps_with_its_agent_points_to_the_agent() {
+        let mut fleet = Fleet::running();
+        for _ in 0..3 {
+            fleet.expire(&[HOST, API]).after(5);
+            fleet.put(HOST, "N1", "UP").put(API, "N1", "UP").after(5);
+        }
+
+        let list = fleet.after(0);
+        assert!(list[0].cause.contains("lost with its agent on host n1"), "{list:?}");
+        assert_eq!(list[0].next_step, ProblemKind::HostDown.next_step());
     }
 
     #[test]

@@ -129,7 +129,11 @@ impl Case<'_> {
         }
         match self.loss() {
             Some((start, cause)) => {
-                self.problem_if_due(ProblemKind::ServiceLost, start, cause + self.fallback_note())
+                let kind = ProblemKind::ServiceLost;
+                // An outage that is already listed must not leave the list for another threshold.
+                let began = if self.service.was_down() { self.start_of_outage(census) } else { start };
+                let is_due = self.has_lasted(began, self.threshold(kind));
+                is_due.then(|| self.problem(kind, start, cause + self.fallback_note()))
             }
             None => self.below_minimum(census),
         }
@@ -152,15 +156,19 @@ impl Case<'_> {
         (is_last_event && is_current).then(|| (departure.at, format!("The last instance is gone: {crash}.")))
     }
 
-    /// Returns the problem of a service that has starting or failing instances, and no healthy one.
-    fn down(&self, census: Census) -> Option<Problem> {
+    /// Returns the moment since which no instance has been healthy.
+    fn start_of_outage(&self, census: Census) -> Moment {
         // An orderly absence is no part of the outage, but the time after a crash is.
-        let start = self.start(census, |before, previous| {
+        self.start(census, |before, previous| {
             let was_absent_in_order =
                 before.unready == 0 && previous.is_none_or(|step| step.failure.is_none());
             before.healthy > 0 || was_absent_in_order
-        });
+        })
+    }
 
+    /// Returns the problem of a service that has starting or failing instances, and no healthy one.
+    fn down(&self, census: Census) -> Option<Problem> {
+        let start = self.start_of_outage(census);
         let kind = ProblemKind::ServiceDown;
         let is_since_start = |step: &&Step| step.at.revision >= start.revision;
         let has_failed = self.service.count(State::Down) > 0
@@ -297,7 +305,13 @@ impl Case<'_> {
         };
 
         let cause = format!("{fact}. Most recently, {last}.");
-        Some(Problem { severity, ..self.problem(ProblemKind::ServiceFlapping, start, cause) })
+        let mut problem = Problem { severity, ..self.problem(ProblemKind::ServiceFlapping, start, cause) };
+        if let Some(Departure { at, ending: Ending::AgentLost(_), .. }) = &self.service.departure
+            && Some(*at) == self.last_failure()
+        {
+            ProblemKind::HostDown.next_step().clone_into(&mut problem.next_step);
+        }
+        Some(problem)
     }
 
     /// Returns whether the failures since `start` have spared a healthy instance.
@@ -344,10 +358,6 @@ impl Case<'_> {
 
     fn has_lasted(&self, start: Moment, threshold: Duration) -> bool {
         has_lasted(start.time_ms, threshold, self.now_ms)
-    }
-
-    fn problem_if_due(&self, kind: ProblemKind, start: Moment, cause: String) -> Option<Problem> {
-        self.has_lasted(start, self.threshold(kind)).then(|| self.problem(kind, start, cause))
     }
 
     fn problem(&self, kind: ProblemKind, start: Moment, cause: String) -> Problem {
