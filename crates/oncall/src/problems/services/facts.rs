@@ -218,11 +218,6 @@ impl Service {
         }
     }
 
-    /// Returns whether the instance that left last was `DOWN` already.
-    pub fn was_down(&self) -> bool {
-        self.departure.as_ref().is_some_and(|departure| departure.was_down)
-    }
-
     pub fn forget_steps_before(&mut self, time_ms: i64) {
         let old = self.steps.iter().take_while(|step| step.at.time_ms < Some(time_ms)).count();
         if old > 0 {

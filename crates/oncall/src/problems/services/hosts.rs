@@ -320,6 +320,17 @@ mod tests {
     }
 
     #[test]
+    fn no_listed_outage_is_followed_by_calm_when_its_instance_expires() {
+        for (health, minimum) in [("DOWN", 1), ("STARTING", 1), ("UP", 2)] {
+            let mut fleet = Fleet::running();
+            fleet.put(WEB, "N1", health).note("prod/web/.expected", minimum);
+            assert_eq!(names(&fleet.after(60)), "web", "{health}");
+
+            assert_eq!(names(&fleet.expire(&[WEB]).after(0)), "web", "{health}");
+        }
+    }
+
+    #[test]
     fn a_service_that_flaps_with_its_agent_points_to_the_agent() {
         let mut fleet = Fleet::running();
         for _ in 0..3 {

@@ -130,9 +130,11 @@ impl Case<'_> {
         match self.loss() {
             Some((start, cause)) => {
                 let kind = ProblemKind::ServiceLost;
-                // An outage that is already listed must not leave the list for another threshold.
-                let began = if self.service.was_down() { self.start_of_outage(census) } else { start };
-                let is_due = self.has_lasted(began, self.threshold(kind));
+                // A service that was already in trouble must not leave the list for another threshold.
+                let has_lasted = |since| self.has_lasted(since, self.threshold(kind));
+                let is_due = has_lasted(start)
+                    || has_lasted(self.start_of_outage(census))
+                    || has_lasted(self.start(census, |before, _| before.healthy >= self.minimum));
                 is_due.then(|| self.problem(kind, start, cause + self.fallback_note()))
             }
             None => self.below_minimum(census),
