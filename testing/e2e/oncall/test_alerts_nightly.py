@@ -215,7 +215,8 @@ def empty_panels(prometheus):
     variables = {"job": "folkmoot", "agent_job": "folkmoot-agent", "instance": ".*", "__rate_interval": "1m"}
     panels = json.loads(string.Template(text).safe_substitute(variables))["panels"]
     queries = [target["expr"] for panel in panels for target in panel.get("targets", [])]
-    empty = [query for query in queries if not prometheus.query(query)]
+    # A panel shows a period. That matters for the agent, which has data only until it is killed.
+    empty = [query for query in queries if not prometheus.query(f"last_over_time(({query})[30m:5s])")]
     return [query for query in empty if re.search("folkmoot_(problems|agent|certificate|api_token|queue|job)", query)]
 
 
