@@ -206,6 +206,11 @@ impl FrameWriter {
         self.send(Kind::Ping, &[]).await
     }
 
+    /// Tells the peer that no more frames follow.
+    pub async fn shutdown(&mut self) -> io::Result<()> {
+        self.half.shutdown().await
+    }
+
     /// Sends pings and never returns. If a write fails, it stops pinging and leaves it to the reader to end the
     /// connection, so that the peer's remaining frames are still read.
     pub async fn keep_alive(&mut self) -> Infallible {

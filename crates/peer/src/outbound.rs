@@ -144,7 +144,7 @@ async fn run_connection(shared: &Shared, peer: &Peer, link: Link) -> ConnectionE
     let _open = ConnectedGuard::new(shared, peer, &welcome);
     let start = Instant::now();
     let pings = reader.pings();
-    tokio::select! {
+    let error = tokio::select! {
         // Writing is polled last: with a full queue it would use up tokio's cooperative budget and starve the other
         // branches.
         biased;
@@ -153,7 +153,14 @@ async fn run_connection(shared: &Shared, peer: &Peer, link: Link) -> ConnectionE
         never = measure(peer, start, pings) => match never {},
         never = keep_probing(shared, peer) => match never {},
         error = write(shared, peer, &mut writer, start) => error,
+    };
+
+    // Let the peer close first, within the drain's timeout. Its next ping would otherwise cause a TCP reset, which
+    // discards the messages that are still in the socket.
+    if matches!(error, ConnectionError::Left) && writer.shutdown().await.is_ok() {
+        listen(&mut reader).await;
     }
+    error
 }
 
 /// Checks that the next connection would succeed. The open one outlives a wrong URL, DNS record, firewall rule or

@@ -339,7 +339,8 @@ async fn queued_messages_still_reach_a_removed_member() {
     const MESSAGE_BYTES: usize = 100_000;
     // The drain outlasts the test's timeout, so only an empty queue can end the connection.
     let mut a = Setup::new(1).change(|setup| setup.config.drain_timeout = 2 * TIMEOUT).start();
-    let mut b = Member::start(2);
+    // A ping that meets a closed socket resets the connection.
+    let mut b = Setup::new(2).change(|setup| setup.config.ping_interval = Duration::from_millis(1)).start();
     connect_all(&mut [&mut a, &mut b]).await;
 
     for number in 0..MESSAGES {
