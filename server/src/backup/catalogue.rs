@@ -224,9 +224,9 @@ impl Cluster {
         format!("cluster-{:016x}-{}-{}-{}", self.id, self.index, self.revision, self.members)
     }
 
-    /// Parses a result of [`Self::name`]. Returns `None` for any other name, including that of a partial file.
+    /// Parses a result of [`Self::name`]. Returns `None` for any other name.
     fn parse(name: &str) -> Option<Self> {
-        if name.ends_with(super::destination::PARTIAL) || !name.chars().all(is_safe) {
+        if !name.chars().all(is_safe) {
             return None;
         }
 

@@ -6,13 +6,14 @@ use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::{History, Object};
+use super::History;
 use crate::config::BackupUrl;
 
 /// Bytes between two syncs. A larger sync would delay those of the log, if both share a disk.
 const SYNC_BYTES: u64 = 1 << 20;
-/// Suffix of a file that is being written.
-pub(super) const PARTIAL: &str = ".part";
+/// A file that is being written has a random number between these two parts of its name.
+const PARTIAL_PREFIX: &str = "upload-";
+const PARTIAL_SUFFIX: &str = ".part";
 /// A partial file without a write for this long was left by a crash.
 const ABANDONED_AFTER: Duration = Duration::from_secs(3600);
 const OWNER_ONLY_DIR_MODE: u32 = 0o700;
@@ -23,7 +24,8 @@ pub(super) trait Destination: Send + Sync {
     /// Returns the paths and sizes of the objects.
     fn list(&self) -> io::Result<Vec<(String, u64)>>;
 
-    /// Stores an object of this many `bytes` durably. It appears whole or not at all.
+    /// Stores an object of this many `bytes` durably. It appears whole or not at all, even if several members store it
+    /// at the same time.
     fn put(&self, path: &str, content: &mut dyn Read, bytes: u64) -> io::Result<()>;
 
     /// Opens an object.
@@ -100,18 +102,16 @@ impl Destination for Directory {
     }
 
     fn put(&self, path: &str, content: &mut dyn Read, _: u64) -> io::Result<()> {
-        let partial = self.0.join(format!("{path}{PARTIAL}"));
         let path = self.0.join(path);
         let folder = path.parent().unwrap_or(&self.0);
+        // Members that stop together upload the same object. Each needs its own file, or one would publish the half
+        // that another has written.
+        let partial = folder.join(format!("{PARTIAL_PREFIX}{:016x}{PARTIAL_SUFFIX}", rand::random::<u64>()));
 
         let mut write = || {
             create_dir(folder)?;
-            let mut file = File::options()
-                .write(true)
-                .create(true)
-                .truncate(true)
-                .mode(OWNER_ONLY_FILE_MODE)
-                .open(&partial)?;
+            let mut file =
+                File::options().write(true).create_new(true).mode(OWNER_ONLY_FILE_MODE).open(&partial)?;
             while io::copy(&mut (&mut *content).take(SYNC_BYTES), &mut file)? > 0 {
                 file.sync_data()?;
             }
@@ -136,11 +136,48 @@ impl Destination for Directory {
 
     fn delete_abandoned(&self, folder: &str) -> io::Result<()> {
         for (name, metadata) in entries(&self.0.join(folder))? {
-            let is_partial = name.strip_suffix(PARTIAL).is_some_and(Object::is_name);
+            let is_partial = name.starts_with(PARTIAL_PREFIX) && name.ends_with(PARTIAL_SUFFIX);
             if is_partial && metadata.modified()?.elapsed().is_ok_and(|age| age > ABANDONED_AFTER) {
                 self.delete(&format!("{folder}/{name}"))?;
             }
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// An empty reader that calls a function when it is read.
+    struct Interruption<F>(F);
+
+    impl<F: FnMut()> Read for Interruption<F> {
+        fn read(&mut self, _: &mut [u8]) -> io::Result<usize> {
+            (self.0)();
+            Ok(0)
+        }
+    }
+
+    #[test]
+    fn overlapping_uploads_of_one_object_each_publish_it_whole() {
+        let slow = b"from the first member";
+        let quick = b"from another";
+
+        for written_bytes in 0..=slow.len() {
+            let root = tempfile::tempdir().unwrap();
+            let directory = Directory(root.path().into());
+            let stored = || fs::read(root.path().join("object")).unwrap();
+            let overtake = Interruption(|| {
+                directory.put("object", &mut &quick[..], quick.len() as u64).unwrap();
+                assert_eq!(stored(), quick);
+            });
+
+            let (head, tail) = slow.split_at(written_bytes);
+            directory.put("object", &mut head.chain(overtake).chain(tail), slow.len() as u64).unwrap();
+
+            assert_eq!(stored(), slow);
+            assert_eq!(directory.list().unwrap().len(), 1);
+        }
     }
 }

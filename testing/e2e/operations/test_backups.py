@@ -24,7 +24,7 @@ def url(site):
 
 
 def files(site, kind):
-    return sorted(path for path in site.folder.glob(f"backups/*/{kind}-*") if path.suffix != ".part")
+    return sorted(site.folder.glob(f"backups/*/{kind}-*"))
 
 
 def histories(site, url):

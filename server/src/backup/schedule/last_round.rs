@@ -88,7 +88,7 @@ impl LastRound {
 
         // A thread that hangs at the destination must not keep the engine open.
         let engine = Arc::downgrade(&node.disk().engine().current());
-        // The first attempt can collide with an upload of the same name, by another member or an interrupted round.
+        // No later round follows, so a failure gets a second attempt now.
         let save = move || round.save_last(&engine, role).or_else(|_| round.save_last(&engine, role));
         match in_time(TIME_MAX, save) {
             Ok(Some(revision)) => tracing::info!(revision, "saved the last changes"),
