@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 use std::fs::{self, File, OpenOptions};
 use std::io::{BufWriter, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand, ValueEnum};
@@ -397,20 +397,12 @@ async fn save(context: &Context, file: &Path, origin: Origin<'_>) -> Result<()> 
     reject_special_file(file)?;
 
     let part_file = part_path(file);
+    // The lock lasts until the file has its final name.
+    let locked = create_locked(&part_file)?;
     let progress = Progress::of_path("Saving", &part_file);
     let written = match origin {
-        Origin::Stopped { data_dir, salvage } => write_stopped_member(data_dir, salvage, &part_file),
-        Origin::Running(format) => {
-            let [endpoint] = context.connect.endpoints.as_slice() else {
-                return Err(Failure::usage(
-                    "snapshots are taken from a single member: pass one address in --endpoints",
-                ));
-            };
-            // No timeout, because a large snapshot can take a long time. If the member dies, the connection fails.
-            let member = context.member(endpoint).await?.messages();
-            let parts = member.snapshot_as(endpoint, format == Format::Etcd).await?;
-            write_parts(parts, &part_file).await
-        }
+        Origin::Stopped { data_dir, salvage } => write_stopped_member(data_dir, salvage, &locked, &part_file),
+        Origin::Running(format) => write_running_member(context, format, &locked, &part_file).await,
     };
     drop(progress);
 
@@ -454,14 +446,50 @@ fn print_saved(context: &Context, file: &Path, saved: &Saved) -> Result<()> {
 }
 
 /// Creates a file that only its owner can read, as in etcd: a backup contains every key and the password hashes.
-fn create_private(path: &Path) -> Result<File> {
-    let file = OpenOptions::new().write(true).create(true).truncate(true).mode(OWNER_ONLY).open(path);
-    file.map_err(|error| file_error(path, &error))
+///
+/// Replaces the remains of an interrupted command, but fails while another one is writing the file.
+fn create_locked(path: &Path) -> Result<File> {
+    let failed = |error| file_error(path, &error);
+    let file = OpenOptions::new()
+        .write(true)
+        .create(true)
+        .truncate(false)
+        .mode(OWNER_ONLY)
+        .open(path)
+        .map_err(failed)?;
+
+    // A file system without locks must not prevent a backup.
+    let is_locked = matches!(file.try_lock(), Err(fs::TryLockError::WouldBlock));
+    // The other command may have finished between the two calls.
+    let inode = file.metadata().map_err(failed)?.ino();
+    let is_renamed = !fs::metadata(path).is_ok_and(|named| named.ino() == inode);
+    if is_locked || is_renamed {
+        return Err(Failure::new(format!(
+            "another command is saving this snapshot: wait for it, or choose another path; file={}",
+            path.display()
+        )));
+    }
+
+    file.set_len(0).map_err(failed)?;
+    Ok(file)
+}
+
+/// Downloads a member's snapshot to a file, and syncs the file.
+async fn write_running_member(context: &Context, format: Format, file: &File, path: &Path) -> Result<Saved> {
+    let [endpoint] = context.connect.endpoints.as_slice() else {
+        return Err(Failure::usage(
+            "snapshots are taken from a single member: pass one address in --endpoints",
+        ));
+    };
+
+    // No timeout, because a large snapshot can take a long time. If the member dies, the connection fails.
+    let member = context.member(endpoint).await?.messages();
+    let parts = member.snapshot_as(endpoint, format == Format::Etcd).await?;
+    write_parts(parts, file, path).await
 }
 
 /// Writes a snapshot of a data directory and its checksum to a file, and syncs the file.
-fn write_stopped_member(data_dir: &Path, salvage: bool, path: &Path) -> Result<Saved> {
-    let mut file = create_private(path)?;
+fn write_stopped_member(data_dir: &Path, salvage: bool, mut file: &File, path: &Path) -> Result<Saved> {
     let summary = folkmoot_server::back_up(data_dir, salvage, &mut file)
         .map_err(|error| Failure::new(error.to_string()))?;
     let hash = summary.sha256;
@@ -472,9 +500,10 @@ fn write_stopped_member(data_dir: &Path, salvage: bool, path: &Path) -> Result<S
 /// Writes the snapshot stream to a file, verifies its trailing checksum, and syncs the file.
 async fn write_parts(
     mut parts: impl Stream<Item = folkmoot_client::Result<SnapshotResponse>> + Unpin,
+    file: &File,
     path: &Path,
 ) -> Result<Saved> {
-    let mut file = BufWriter::new(create_private(path)?);
+    let mut file = BufWriter::new(file);
     let mut check = Trailer::default();
     let mut size_bytes = 0;
     let mut version = String::new();
@@ -612,5 +641,20 @@ mod tests {
     #[test]
     fn an_incomplete_snapshot_has_the_suffix_part() {
         assert_eq!(part_path(Path::new("/b/x.db")), Path::new("/b/x.db.part"));
+    }
+
+    #[test]
+    fn a_partial_file_is_replaced_only_after_its_writer_has_ended() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("x.db.part");
+        let mut first = create_locked(&path).unwrap();
+        first.write_all(b"half").unwrap();
+
+        assert!(create_locked(&path).is_err());
+        assert_eq!(fs::read(&path).unwrap(), b"half");
+
+        drop(first);
+        create_locked(&path).unwrap();
+        assert_eq!(fs::read(&path).unwrap(), b"");
     }
 }
