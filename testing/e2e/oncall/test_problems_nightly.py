@@ -67,8 +67,14 @@ def test_ten_rolling_deployments_and_a_rolling_upgrade_cause_no_problem_and_no_a
             seen.extend(problem for problem in found if problem["subject"]["kind"] != "store")
             samples += 1
 
-    observer = threading.Thread(target=observe)
-    observer.start()
+    def contend():
+        # This isn't a job, because a job that waits for a lock would skip ticks, which is a problem.
+        while not is_done.wait(0.5):
+            until(lambda: [store.run("--command-timeout=60s", "lock", "ledger", "sleep", "0.2")])
+
+    threads = [threading.Thread(target=target) for target in [observe, *[contend] * REPLICAS]]
+    for thread in threads:
+        thread.start()
     try:
         for deployment in range(1, DEPLOYMENTS + 1):
             store.run("config", "set", "shop", "version", deployment, "--wait")
@@ -83,10 +89,11 @@ def test_ten_rolling_deployments_and_a_rolling_upgrade_cause_no_problem_and_no_a
 
         # A false crash would appear only after a TTL and a threshold.
         time.sleep(90)
-        assert observer.is_alive()
+        assert all(thread.is_alive() for thread in threads)
     finally:
         is_done.set()
-        observer.join()
+        for thread in threads:
+            thread.join()
 
     print(f"\n{len(seen)} problems in {samples} lists")
     # A pending alert must go away, because it may need longer to fire than this test runs.
