@@ -1,4 +1,5 @@
 // Package grpcresolver lets gRPC call the instances of a service by its name, as in "folkmoot:///greeter".
+// With "folkmoot:///greeter?port=grpc", it calls a named port instead, and skips the instances that don't have it.
 //
 // The resolver selects its own load balancer, which follows the rules of [registry.Balancer] on health, weights,
 // drains, zones and failures. Open calls to a draining instance continue. A connection can be created while the store
@@ -11,6 +12,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"net/url"
 	"sync"
 
 	"google.golang.org/grpc/attributes"
@@ -67,10 +69,14 @@ func (b *builder) Build(target resolver.Target, conn resolver.ClientConn, option
 		return nil, store.Invalid("connection of a resolver must not be nil, pass the builder to grpc.WithResolvers")
 	case b.hasNilOption:
 		return nil, store.Invalid("option of a resolver must not be nil")
-	case target.URL.Host != "" || target.URL.RawQuery != "":
-		return nil, store.Invalid("target has a host or a query, write it as %s:///SERVICE", Scheme)
+	case target.URL.Host != "":
+		return nil, store.Invalid("target has a host, write it as %s:///SERVICE", Scheme)
 	case options.DisableServiceConfig:
 		return nil, store.Invalid("resolver cannot select its load balancer, remove grpc.WithDisableServiceConfig")
+	}
+	services, err := b.selectPort(target.URL.RawQuery)
+	if err != nil {
+		return nil, err
 	}
 	config, err := b.parseServiceConfig(conn)
 	if err != nil {
@@ -78,9 +84,23 @@ func (b *builder) Build(target resolver.Target, conn resolver.ClientConn, option
 	}
 
 	ctx, cancel := context.WithCancel(context.Background())
-	r := &serviceResolver{builder: b, service: target.Endpoint(), conn: conn, config: config, cancel: cancel}
+	r := &serviceResolver{services: services, policy: b.policy, service: target.Endpoint(), conn: conn, config: config, cancel: cancel}
 	r.running.Go(func() { r.run(ctx) })
 	return r, nil
+}
+
+// selectPort applies a target's query to the registry.
+func (b *builder) selectPort(rawQuery string) (registry.Registry, error) {
+	if rawQuery == "" {
+		return b.services, nil
+	}
+
+	query, err := url.ParseQuery(rawQuery)
+	names := query["port"]
+	if err != nil || len(query) != 1 || len(names) != 1 || names[0] == "" {
+		return registry.Registry{}, store.Invalid("target has an invalid query, write it as %s:///SERVICE?port=NAME", Scheme)
+	}
+	return b.services.AtPort(names[0]), nil
 }
 
 // parseServiceConfig adds the load balancer to the caller's config.
@@ -104,12 +124,13 @@ func (b *builder) parseServiceConfig(conn resolver.ClientConn) (*serviceconfig.P
 
 // serviceResolver follows one service for one connection.
 type serviceResolver struct {
-	*builder
-	service string
-	conn    resolver.ClientConn
-	config  *serviceconfig.ParseResult
-	cancel  context.CancelFunc
-	running sync.WaitGroup
+	services registry.Registry
+	policy   registry.Policy
+	service  string
+	conn     resolver.ClientConn
+	config   *serviceconfig.ParseResult
+	cancel   context.CancelFunc
+	running  sync.WaitGroup
 }
 
 func (r *serviceResolver) run(ctx context.Context) {

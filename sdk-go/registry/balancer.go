@@ -30,6 +30,7 @@ const (
 type Balancer struct {
 	store        *store.Store
 	service      string
+	portName     string
 	subscription *Subscription
 
 	mutex    sync.Mutex
@@ -70,6 +71,7 @@ func (r Registry) Balancer(ctx context.Context, service string, policy Policy) (
 	b := &Balancer{
 		store:        r.store,
 		service:      service,
+		portName:     r.portName,
 		subscription: subscription,
 		picker:       picker{policy: policy, zone: r.zone, random: random},
 		changed:      make(chan struct{}),
@@ -170,14 +172,18 @@ func (b *Balancer) PickRanked(ctx context.Context, rank func(addr string) int) (
 	chosen := b.picker.pick(key, rank, now)
 	if chosen == nil {
 		b.store.Count(picksMetric, b.service, outcomeNoInstance, 1)
-		if b.unread != nil {
-			return nil, b.unread
-		}
-		return nil, store.Errorf(store.NoInstances, "no instance available service=%q last_seen_revision=%d",
-			b.service, b.revision)
+		return nil, cmp.Or(b.unread, b.noInstances())
 	}
 	b.store.Count(picksMetric, b.service, outcomePicked, 1)
 	return &Pick{balancer: b, host: chosen, instance: chosen.instance, begun: now}, nil
+}
+
+func (b *Balancer) noInstances() error {
+	wanted := fmt.Sprintf("service=%q", b.service)
+	if b.portName != "" {
+		wanted += fmt.Sprintf(" port=%q", b.portName)
+	}
+	return store.Errorf(store.NoInstances, "no instance available %s last_seen_revision=%d", wanted, b.revision)
 }
 
 // Service returns the name of the service.

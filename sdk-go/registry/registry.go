@@ -31,6 +31,7 @@ type Registry struct {
 	invalidNamespace error
 	zone             string
 	filters          []Filter
+	portName         string
 }
 
 // New returns the registry of a namespace, whose name must not be empty or contain a slash. It sends no request.
@@ -53,6 +54,13 @@ func (r Registry) Matching(filter Filter) Registry {
 	filter.Tags = slices.Clone(filter.Tags)
 	filter.Attrs = maps.Clone(filter.Attrs)
 	r.filters = append(slices.Clone(r.filters), filter)
+	return r
+}
+
+// AtPort returns a registry that finds only the instances with this named port (see [WithPort]), and uses it in place of
+// their main port. An empty name selects the main port.
+func (r Registry) AtPort(name string) Registry {
+	r.portName = name
 	return r
 }
 
@@ -97,11 +105,19 @@ func (r Registry) list(ctx context.Context, keys store.Keys) ([]Instance, error)
 	return instances, nil
 }
 
-// read returns nil if the record is invalid, or a filter rejects it.
+// read returns nil if the record is invalid, fails a filter, or lacks the selected port.
 func (r Registry) read(kv *mvccpb.KeyValue) *Instance {
 	instance := r.layout.read(kv)
 	if instance == nil || slices.ContainsFunc(r.filters, func(f Filter) bool { return !f.accepts(instance) }) {
 		return nil
+	}
+
+	if r.portName != "" {
+		port, hasPort := instance.Ports[r.portName]
+		if !hasPort {
+			return nil
+		}
+		instance.Port = port
 	}
 	return instance
 }

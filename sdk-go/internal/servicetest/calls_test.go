@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"maps"
+	"net"
 	"net/http"
 	"net/http/httptest"
 	"strings"
@@ -163,6 +164,9 @@ func TestGRPCReportsBadInputAndAppliesTheServiceConfig(t *testing.T) {
 	f.start(byGRPC, "a", respond("a"))
 	f.callFailsWith(dialTarget(f, "folkmoot://greeter"), "folkmoot:///SERVICE")
 	f.callFailsWith(dialTarget(f, "folkmoot:///prod/greeter"), "slash")
+	for _, query := range []string{"port", "port=", "ports=a", "port=a&port=b", "port=a&zone=b", "port=a&%"} {
+		f.callFailsWith(dialTarget(f, "folkmoot:///greeter?"+query), "?port=NAME")
+	}
 
 	for text, option := range map[string]grpcresolver.Option{
 		"must not be nil":   nil,
@@ -173,6 +177,22 @@ func TestGRPCReportsBadInputAndAppliesTheServiceConfig(t *testing.T) {
 	} {
 		f.callFailsWith(dialTarget(f, "folkmoot:///greeter", option), text)
 	}
+}
+
+func TestGRPCCallsANamedPortAndSkipsInstancesWithoutIt(t *testing.T) {
+	f := newFixture(t)
+	f.start(byGRPC, "a", respond("a"))
+	call := dialTarget(f, "folkmoot:///greeter?port=admin")
+	f.callFailsWith(call, `no instance available service="greeter" port="admin"`)
+
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	f.ok(err)
+	f.Cleanup(serveGRPC(listener, respond("b's admin port")))
+	port := listener.Addr().(*net.TCPAddr).AddrPort().Port()
+	f.start(byGRPC, "b", respond("b"), registry.WithPort("admin", port))
+
+	f.awaitShares(call, map[string]int{"b's admin port": 20})
+	f.awaitShares(dialGRPC(f, registry.RoundRobin), map[string]int{"a": 10, "b": 10})
 }
 
 func (f *fixture) listenHTTP(handle http.HandlerFunc) string {
