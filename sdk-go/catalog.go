@@ -79,7 +79,9 @@ func putRecord(
 // recordLeader records an election on the lease of its leader, with the reason if its work has failed. It fails only if
 // the leadership is lost or ctx has ended.
 func recordLeader(ctx context.Context, leader *waiter, reason string) error {
-	response, err := putRecord(ctx, leader.session, leader.holds(), kindElection.recordKey(leader.queue.name), reason)
+	// A leader often publishes a value of its own, so the second line names its process (C-20).
+	value := reason + "\n" + leader.session.Store().Process()
+	response, err := putRecord(ctx, leader.session, leader.holds(), kindElection.recordKey(leader.queue.name), value)
 	switch {
 	case ctx.Err() != nil:
 		return store.ContextError(ctx)

@@ -66,6 +66,14 @@ func Connect(ctx context.Context, options ...Option) (*Client, error) {
 // 32 MiB. GetStream is not supported.
 func (c *Client) KV() clientv3.KV { return checkedKV{store.Of(c)} }
 
+// InstanceID returns the application's name in all recipes. See [WithInstanceID].
+func (c *Client) InstanceID() string {
+	if store.Of(c) == nil {
+		return ""
+	}
+	return c.store.InstanceID().Text
+}
+
 // Close deregisters the client's instances, ends its sessions and readers, and waits for its goroutines. It waits at most
 // 1.5 s for the store. A health check or a callback of the client must not call it.
 //
@@ -154,6 +162,15 @@ func WithEtcdClient(client *clientv3.Client) Option {
 		s.require(client != nil, "etcd client is nil, create one with clientv3.New")
 		s.Etcd = client
 	}
+}
+
+// WithInstanceID names the application in its registrations, locks, leaderships, jobs and configuration reports. An id
+// has 1 to 200 bytes, without slashes, spaces or control characters.
+//
+// The default is FOLKMOOT_INSTANCE_ID, or else the pod's name in Kubernetes, or else the host name with a hash of the
+// command line and of PORT.
+func WithInstanceID(id string) Option {
+	return func(s *clientSettings) { s.InstanceID = store.InstanceID{Text: id, IsChosen: true} }
 }
 
 // WithNamespace adds a prefix to all keys of the client, including those of recipes.

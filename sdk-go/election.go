@@ -86,7 +86,7 @@ func (c *Client) shouldCampaignAgain(name string, won time.Time, err, loss error
 	case isExplainedByOutage(err, won):
 		logger.Warn("work of the leader failed during an outage, campaigning again")
 	default:
-		logger.Error("work of the leader failed, and this process campaigns no more")
+		logger.Error("work of the leader failed, so it has resigned")
 		return false
 	}
 	return true
@@ -109,7 +109,7 @@ func (s *Session) Election(name string) *Election {
 	return &Election{session: s, name: name}
 }
 
-// Campaign waits until the store has confirmed the leadership, and publishes value, or host:pid if that is empty. ctx
+// Campaign waits until the store has confirmed the leadership, and publishes value, or instance:pid if that is empty. ctx
 // limits only the wait. The caller must call [Leadership.Resign], also after a loss.
 //
 // Its errors are those of [Mutex.Lock], with [ErrNotLeader] for a deleted key.

@@ -339,7 +339,6 @@ func (j *job) recordOf(next nextRun, last *runRecord, modified, now int64) runRe
 		DoneMs:    next.doneMs,
 		TickMs:    next.tickMs,
 		Attempt:   next.attempt,
-		Runner:    processName(),
 		State:     RunRunning,
 		StartedMs: now,
 	}
@@ -370,6 +369,7 @@ func (j *job) claim(g *group, last *runRecord, next nextRun) change {
 	modified := g.view.Get(keys.last).ModRevision
 	paused := g.view.Get(keys.paused).GetCreateRevision()
 	record := j.recordOf(next, last, modified, j.client.store.NowMs())
+	record.Runner = j.client.store.Process()
 
 	txn := when(absent(keys.runner), modifiedAt(keys.last, modified), createdAt(keys.paused, paused))
 	txn = txn.do(putLeased(g.session, keys.runner, record.Runner), record.put(keys.last))

@@ -50,7 +50,7 @@ type JobRun struct {
 	Tick time.Time
 	// Attempt counts the attempts at this tick, from 1.
 	Attempt int
-	// Runner is the replica, as host:pid.
+	// Runner is the replica, as instance:pid.
 	Runner string
 	State  RunState
 	// Error is the first 1,000 characters of the work's error.

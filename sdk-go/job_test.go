@@ -60,7 +60,6 @@ func TestJ14_SkippedTicksAreRecordedAsInRust(t *testing.T) {
 		for revision, wanted := range vector.Records {
 			got := j.recordOf(nextRun{tickMs: wanted.TickMs, attempt: 1}, last, int64(revision), wanted.StartedMs)
 			got = got.ended(nil, *wanted.EndedMs)
-			got.Runner = ""
 			if !reflect.DeepEqual(got, wanted) {
 				t.Errorf("got %s, wanted %s", got.put("").ValueBytes(), wanted.put("").ValueBytes())
 			}

@@ -36,7 +36,7 @@ func (o TTLOption) applyToLock(options *lockOptions) {
 	options.ttl = time.Duration(o)
 }
 
-// WithOwner sets the description of a lock's holder, or the value that a leader publishes. The default is host:pid.
+// WithOwner sets the description of a lock's holder, or the value that a leader publishes. The default is instance:pid.
 func WithOwner(owner string) MutexOption {
 	return func(options *lockOptions) { options.owner = owner }
 }
@@ -65,7 +65,7 @@ func newQueue[O LockOption](ctx context.Context, c *Client, name string, kind re
 			option.applyToLock(&q.lockOptions)
 		}
 	}
-	q.owner = cmp.Or(q.owner, processName())
+	q.owner = cmp.Or(q.owner, c.store.Process())
 
 	if q.health != nil && kind != kindElection {
 		return nil, store.Invalid("a lock has no health check, use WithCheck only with Lead name=%q", name)

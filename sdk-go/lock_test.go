@@ -166,7 +166,7 @@ func TestE8_OnlyAnErrorWithoutAnOutageEndsALeader(t *testing.T) {
 	defer record.Close()
 	r.until("the reason in the record", func() bool {
 		batch, err := record.Next(r.ctx)
-		return err == nil && string(batch.Events[len(batch.Events)-1].Kv.Value) == workFailed
+		return err == nil && string(batch.Events[len(batch.Events)-1].Kv.Value) == workFailed+"\n"+r.store.Process()
 	})
 }
 

@@ -5,9 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"strings"
-	"sync"
 	"time"
 	"unicode/utf8"
 
@@ -23,15 +21,6 @@ import (
 
 // withdrawalMax is the time for which a call that has failed waits for the deletion of its key (M-4).
 const withdrawalMax = 500 * time.Millisecond
-
-// processName returns host:pid, the default description of a holder.
-var processName = sync.OnceValue(func() string {
-	host, err := os.Hostname()
-	if err != nil {
-		host = "unknown"
-	}
-	return fmt.Sprintf("%s:%d", host, os.Getpid())
-})
 
 // checkCall rejects the arguments with which no recipe can run.
 func (c *Client) checkCall(ctx context.Context, name string) error {

@@ -160,7 +160,7 @@ func (o *shardOwner) rebalance(ctx context.Context) (change, error) {
 		}
 		if kv == nil && isAssigned && len(free.then) < claimBatch {
 			free.when = append(free.when, absent(key))
-			free.then = append(free.then, putLeased(session, key, processName()))
+			free.then = append(free.then, putLeased(session, key, session.Store().Process()))
 		}
 	}
 	return free, nil

@@ -107,7 +107,7 @@ func WithDebounce(period time.Duration) Option {
 }
 
 // WithID sets the id under which the reader reports, and by which a rollout to a percentage selects it. It should
-// survive a restart. The default is FOLKMOOT_READER_ID, or else the host name.
+// survive a restart. The default is [folkmoot.Client.InstanceID].
 func WithID(id string) Option {
 	return func(o *options) { o.id = id }
 }
@@ -172,7 +172,7 @@ func newSettings(connection *store.Store, namespace string, list []Option) (*set
 		s.warn("id and labels have no effect on plain keys, which have neither reports nor rollouts")
 	}
 	var err error
-	s.identity, err = newIdentity(s.id, s.labels)
+	s.identity, err = newIdentity(cmp.Or(s.id, s.store.InstanceID().Text), s.labels)
 	return s, err
 }
 
@@ -237,17 +237,12 @@ func newIdentity(id string, labelSets []map[string]string) (*identity, error) {
 		return nil, store.Invalid("the label id is reserved, set the id of the reader instead")
 	}
 
-	reader := &identity{ID: cmp.Or(id, os.Getenv("FOLKMOOT_READER_ID"), hostName()), Labels: labels}
+	reader := &identity{ID: id, Labels: labels}
 	if size := len(encode(reader)); size > identityBytesMax {
 		return nil, store.Invalid(
 			"id and labels of the reader are too long, shorten them bytes=%d limit=%d", size, identityBytesMax)
 	}
 	return reader, nil
-}
-
-func hostName() string {
-	name, _ := os.Hostname()
-	return cmp.Or(name, "unknown")
 }
 
 // hookOf returns the function of an option, or nil if the option is absent.

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"sync"
 	"time"
 
@@ -262,8 +261,7 @@ func (r *reporter) describe(now progress, index int) report {
 		now.phase = phaseChecking
 	}
 
-	process := fmt.Sprintf("%s:%d", hostName(), os.Getpid())
-	entry := report{identity: *r.identity, Process: process, Phase: now.phase, Check: now.check}
+	entry := report{identity: *r.identity, Process: r.store.Process(), Phase: now.phase, Check: now.check}
 	entry.Unused = reportedPaths(now.unused)
 	if now.releases != nil {
 		entry.Release = now.releases[index]

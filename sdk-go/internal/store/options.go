@@ -51,6 +51,7 @@ type Options struct {
 	Dial           func(ctx context.Context, address string) (net.Conn, error)
 	Etcd           *clientv3.Client
 	Namespace      string
+	InstanceID     InstanceID
 	RequestTimeout time.Duration
 	IsLazy         bool
 	Binding        Binding
@@ -76,6 +77,10 @@ func (o *Options) complete() error {
 	}
 	if o.resolver == nil {
 		o.resolver = net.DefaultResolver
+	}
+
+	if err := o.InstanceID.complete(hostName(), os.Args); err != nil {
+		return err
 	}
 
 	o.Binding = cmp.Or(o.Binding, Binding(variable("BIND_LEASES")), BindRegistrations)
