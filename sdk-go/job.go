@@ -64,7 +64,8 @@ func WithTimeLimit(limit time.Duration) JobOption {
 	return jobOption(func(j *job) { j.timeLimit = &limit })
 }
 
-// WithGrace lets a running tick continue for this time after the context of [Client.Every] has ended.
+// WithGrace lets a running tick continue for this time after the context of [Client.Every] has ended. A tick that was
+// being claimed at that moment still runs.
 func WithGrace(grace time.Duration) JobOption {
 	return jobOption(func(j *job) { j.grace = grace })
 }
@@ -131,6 +132,8 @@ type job struct {
 	warning string
 	// hasProbed is set between the read that precedes a claim and the next decision.
 	hasProbed bool
+	// inFlight is a claim that was sent, until the view has shown its outcome.
+	inFlight *change
 	// runStarted is the start of the latest run.
 	runStarted time.Time
 }
@@ -179,6 +182,45 @@ func (j *job) serve(ctx context.Context) error {
 	defer g.view.Close()
 	j.acceptance.Record()
 
+	j.inFlight = nil
+	err = j.runTicks(ctx, g)
+	if ctx.Err() != nil && j.inFlight != nil && j.grace > 0 {
+		if err := j.runClaimInFlight(ctx, g); err != nil {
+			j.logger.Warn("a tick that was claimed during the stop may not have run", "error", err)
+		}
+	}
+	return err
+}
+
+// runClaimInFlight runs the tick that this replica was about to win when ctx ended. The store counts a tick as started
+// once it is claimed, so no other replica would run it (J-11).
+func (j *job) runClaimInFlight(ctx context.Context, g *group) error {
+	waiting, cancel := outlasting(ctx, recordWait)
+	defer cancel()
+
+	// The cancelled request may still be on its way. Only one of the two can succeed.
+	if _, err := j.inFlight.commit(waiting, g.session); err != nil {
+		return err
+	}
+	response, err := when().do(clientv3.OpGet(j.keys.runner), clientv3.OpGet(j.keys.last)).commit(waiting, g.session)
+	if err != nil {
+		return err
+	}
+
+	claim := firstKeyAt(response, 0)
+	stored := firstKeyAt(response, 1)
+	if !isLeasedBy(g.session, claim) || stored == nil {
+		return nil
+	}
+	record, err := parseRunRecord(stored)
+	if err != nil || record == nil {
+		return err
+	}
+	return j.run(ctx, newFence(g.session, claim, store.NotHeld), *record)
+}
+
+// runTicks claims and runs ticks until ctx or the session ends.
+func (j *job) runTicks(ctx context.Context, g *group) error {
 	claiming, cancel := store.Join(ctx, g.session.Context())
 	defer cancel()
 
@@ -208,6 +250,7 @@ func (j *job) serve(ctx context.Context) error {
 		case last == nil:
 			err = store.Errorf(store.NotHeld, "record of the job was deleted key=%q", j.keys.last)
 		default:
+			j.inFlight = nil
 			lastToken = claim.CreateRevision
 			err = j.run(ctx, newFence(g.session, claim, store.NotHeld), *last)
 		}
@@ -266,7 +309,8 @@ func (j *job) claimOrWait(ctx context.Context, g *group, last *runRecord, schedu
 		isDue := exists && next.dueMs <= now
 		switch {
 		case isDue && isStoreUp:
-			return g.tryClaim(ctx, j.claim(g, last, next))
+			j.inFlight = new(j.claim(g, last, next))
+			return g.tryClaim(ctx, *j.inFlight)
 		case isDue:
 			// A claim that waits in a stalled store can take effect after its session is lost, which would cost the tick.
 			// So let a read wait instead, and then decide again.
@@ -277,6 +321,8 @@ func (j *job) claimOrWait(ctx context.Context, g *group, last *runRecord, schedu
 			wake = min(wake, next.dueMs)
 		}
 	}
+
+	j.inFlight = nil
 	return g.awaitChange(ctx, time.Duration(wake-now)*time.Millisecond)
 }
 

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"math/rand/v2"
+	"net"
 	"os"
 	"reflect"
 	"strings"
@@ -175,6 +176,41 @@ func TestJ5_J11_AStopLetsTheRunFinishOrMarksIt(t *testing.T) {
 		if last := record.withoutClaim(); last.State != wanted || last.failures(0) != nil {
 			t.Errorf("grace %v: %+v", grace, last)
 		}
+	}
+}
+
+// claimDetector calls onClaim just before it sends a job's claim.
+type claimDetector struct {
+	net.Conn
+	onClaim func()
+}
+
+func (d claimDetector) Write(data []byte) (int, error) {
+	if strings.Contains(string(data), `"tick_ms"`) {
+		d.onClaim()
+	}
+	return d.Conn.Write(data)
+}
+
+func TestJ11_ATickThatIsClaimedDuringTheStopStillRuns(t *testing.T) {
+	r := newRecipeTest(t)
+	ctx, stop := context.WithCancel(r.ctx)
+	dial := func(_ context.Context, address string) (net.Conn, error) {
+		conn, err := net.Dial("tcp", address)
+		return claimDetector{conn, stop}, err
+	}
+	replica, err := Connect(r.ctx, WithEndpoints(r.member.Endpoint()), WithDialer(dial))
+	r.expect(err, nil)
+	defer replica.Close()
+
+	runs := 0
+	r.expect(replica.Every(ctx, "j", "10ms", func(ctx context.Context, tick *Tick) error {
+		runs++
+		return tick.Put(ctx, "data", "")
+	}, WithGrace(time.Hour)), context.Canceled)
+
+	if run, err := r.LastRun(r.ctx, "j"); runs != 1 || err != nil || run.State != RunSucceeded {
+		t.Errorf("runs=%d last=%+v error=%v", runs, run, err)
 	}
 }
 
