@@ -60,7 +60,9 @@ export declare class Client {
   auth(): Auth
   static create(options: ConnectIn): Client
   verify(cancel?: number | undefined | null): Promise<undefined>
+  finishCleanups(): Promise<undefined>
   namespace(prefix: Buffer): Client
+  instanceId(): string
   clusterId(): bigint
   endpoints(): Array<string>
   isStopped(): boolean
@@ -384,6 +386,8 @@ export interface ConnectIn {
   autoSyncMs?: number
   /** `none`, `registrations` or `all`. */
   bindLeases?: string
+  instanceId?: string
+  programArguments?: Array<string>
 }
 
 export interface Contender {

@@ -114,14 +114,14 @@ test('markup from clients stays text on each page', async ({ stage, page }) => {
     ...['--id', '--zone', '--version', '--tag', '--namespace'].flatMap((flag) => [flag, x]),
   ])
   stage.start(['elect', x, x])
-  stage.env.FOLKMOOT_AUTHOR = stage.env.FOLKMOOT_READER_ID = x
+  stage.env.FOLKMOOT_AUTHOR = x
   await Promise.all([
     stage.run('config set', '-m', x, '--', x, x, x),
     stage.put(x, x),
     stage.run('role add', x),
     stage.run('user add --no-password', x),
   ])
-  stage.start(['config', 'exec', x, '--prefix=X_', '--min-uptime=0', '--', 'sleep', '600'])
+  stage.start(['config', 'exec', x, '--id', x, '--prefix=X_', '--min-uptime=0', '--', 'sleep', '600'])
   const tabs = ['items', 'releases', 'readers'].map((tab) => `configuration?namespace=${q}&tab=${tab}`)
   for (const address of [
     'services',

@@ -49,7 +49,7 @@ for (const store of ['Folkmoot', 'etcd']) {
         ['strict', 10],
       ]) {
         stage.start(['render', `t:${id}`, '--check', `test $(cat $FOLKMOOT_FILE) -le ${most} -o -e fixed`], {
-          FOLKMOOT_READER_ID: id,
+          FOLKMOOT_INSTANCE_ID: id,
         })
       }
       await stage.open('configuration?namespace=shop')

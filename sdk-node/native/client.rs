@@ -35,6 +35,8 @@ pub struct ConnectIn {
     pub auto_sync_ms: Option<f64>,
     /// `none`, `registrations` or `all`.
     pub bind_leases: Option<String>,
+    pub instance_id: Option<String>,
+    pub program_arguments: Option<Vec<String>>,
 }
 
 stream!(WatchStream(WatchStream) -> WatchBatch, WatchBatch::from);
@@ -74,6 +76,8 @@ impl Client {
                 Some("all") => Some(bridge::BindLeases::All),
                 Some(other) => return Err(unknown("choice of bound leases", other)),
             },
+            instance_id: options.instance_id,
+            program_arguments: options.program_arguments,
         };
         Ok(Self(bridge::Client::create(options).map_err(fail)?))
     }
@@ -85,8 +89,19 @@ impl Client {
     }
 
     #[napi]
+    pub fn finish_cleanups<'e>(&self, env: &'e Env) -> Result<PromiseRaw<'e, ()>> {
+        let client = self.0.clone();
+        call(env, None, async move { client.finish_cleanups().await }, |()| ())
+    }
+
+    #[napi]
     pub fn namespace(&self, prefix: Buffer) -> Result<Self> {
         Ok(Self(self.0.namespace(bytes(&prefix)).map_err(fail)?))
+    }
+
+    #[napi]
+    pub fn instance_id(&self) -> String {
+        self.0.instance_id()
     }
 
     #[napi]

@@ -100,6 +100,11 @@ export interface ClientOptions {
   /** `registrations` by default. With `all`, a faulty proxy can let two leaders work for a moment. */
   bindLeases?: BindLeases | undefined
   /**
+   * Names this application in all recipes. The default is `FOLKMOOT_INSTANCE_ID`, or else an id generated from
+   * the pod or host name, which the workers of one server share.
+   */
+  instanceId?: string | undefined
+  /**
    * Receives the log records, which are otherwise process warnings. All clients of a process share one log, so the
    * latest logger applies to all of them. Set it in the main thread.
    */
@@ -172,6 +177,7 @@ function connectIn(options: ClientOptions): native.ConnectIn {
     'requestTimeoutMs',
     'autoSyncMs',
     'bindLeases',
+    'instanceId',
     'logger',
     'signal',
   ])
@@ -193,6 +199,8 @@ function connectIn(options: ClientOptions): native.ConnectIn {
     bindLeases: check.maybe(options.bindLeases, (leases) =>
       check.oneOf('bindLeases', leases, ['none', 'registrations', 'all']),
     ),
+    instanceId: check.maybe(options.instanceId, (id) => check.text('instanceId', id)),
+    programArguments: process.argv.slice(1),
   }
 }
 
@@ -258,6 +266,10 @@ export class Client implements AsyncDisposable {
   get endpoints(): string[] {
     return atOnce(() => this.#native.endpoints())
   }
+  /** The name of this application in all recipes. */
+  get instanceId(): string {
+    return this.#native.instanceId()
+  }
   /** The id of the cluster; 0 before the first response. */
   get clusterId(): bigint {
     return this.#native.clusterId()
@@ -265,6 +277,10 @@ export class Client implements AsyncDisposable {
   /** Whether {@link Client.close} was called. */
   get closed(): boolean {
     return this.#native.isStopped()
+  }
+  /** @internal Waits briefly until the keys of cancelled calls are deleted. */
+  finishCleanups(): Promise<void> {
+    return call(undefined, () => this.#native.finishCleanups())
   }
   /** @internal Used by leak tests. */
   get watchStreamCount(): number {

@@ -30,7 +30,7 @@ export interface ConfigOptions<T> extends CallOptions {
   initialTimeoutMs?: number | undefined
   /** Changes are batched until none has arrived for this many milliseconds; 50 by default. */
   debounceMs?: number | undefined
-  /** Id in reports and in rollouts to a percentage; `FOLKMOOT_READER_ID` or the host name by default. */
+  /** Id in reports and in rollouts to a percentage; the client's instance id by default. */
   id?: string | undefined
   /** Labels by which a rollout can select this reader. */
   labels?: Record<string, string> | undefined

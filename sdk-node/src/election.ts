@@ -23,7 +23,7 @@ export interface Leader {
 export interface LeadOptions extends WaitOptions {
   /** Seconds that the leadership survives without contact with the store; 15 by default, at least 5. */
   ttl?: number | undefined
-  /** Value that is published during the leadership; `host:pid` by default. */
+  /** Value that is published during the leadership; `instance:pid` by default. */
   value?: Bytes | undefined
   /**
    * Runs every 5 s during the leadership. After three failures in a row, the leader resigns. It campaigns again once

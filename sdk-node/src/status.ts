@@ -51,7 +51,7 @@ export interface ReaderStatus {
   id: string
   /** The user that the store has authenticated; empty without a login, and on etcd. */
   user: string
-  /** Host name and process id, as `host:pid`. */
+  /** Instance id and process id, as `instance:pid`. */
   process: string
   labels: Record<string, string>
   /** The release that it runs; 0 for none. */

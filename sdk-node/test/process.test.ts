@@ -212,6 +212,13 @@ test('types_are_strict: arguments of a wrong type are rejected with their name',
   await client.close()
 })
 
+test('C-20: the instance id is the option, and an invalid one is refused', async () => {
+  const client = Client.create({ endpoints: store.endpoint, instanceId: 'web-1' })
+  assert.equal(client.namespace('a/').instanceId, 'web-1')
+  await client.close()
+  assert.throws(() => Client.create({ endpoints: store.endpoint, instanceId: 'a/b' }), /invalid instance id/)
+})
+
 test('default endpoints come from the environment, and the default port is 2379', () => {
   const before = process.env['FOLKMOOT_ENDPOINTS']
   try {

@@ -119,6 +119,8 @@ calls! { Client {
         request_timeout: Option<f64>,
         auto_sync: Option<f64>,
         bind_leases: Option<String>,
+        instance_id: Option<String>,
+        program_arguments: Vec<String>,
     ) -> PyResult<Self> {
         let tls = tls.map(|tls| {
             let (ca_file, ca_pem, cert_file, cert_pem, key_file, key_pem, server_name, skip_verify) = tls;
@@ -144,12 +146,18 @@ calls! { Client {
             request_timeout: durations(request_timeout)?,
             auto_sync: durations(auto_sync)?,
             bind_leases: bind_leases.map(bound_leases).transpose()?,
+            instance_id,
+            program_arguments: Some(program_arguments),
         };
         Ok(Self(bridge::Client::create(options).raise(py)?))
     }
 
     fn namespace(&self, py: Python<'_>, prefix: &[u8]) -> PyResult<Self> {
         Ok(Self(self.0.namespace(bytes(prefix)).raise(py)?))
+    }
+
+    fn instance_id(&self) -> String {
+        self.0.instance_id()
     }
 
     fn cluster_id(&self) -> u64 {

@@ -6,6 +6,7 @@ import json
 import os
 import pickle
 import subprocess
+import sys
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -50,11 +51,27 @@ config().typed(dict, on_change=lambda old, new: seen.put((old, new)))
 gc.collect()
 assert seen.get_nowait() == (None, {"n": 1})
 if os.fork() == 0:
-    config().wait_for_readers(config().set("n", 2), min_readers=2)
+    while len(config().readers()) < 2:
+        pass
+    assert len(config().wait_for_readers(config().set("n", 2))) == 2
     print(*seen.get_nowait(), flush=True)
     os._exit(0)
 os.wait()
 print(*seen.get_nowait())
+"""
+
+WORKERS = """
+import multiprocessing
+from folkmoot.sync import Client
+
+def work():
+    print(Client("127.0.0.1:1").instance_id, flush=True)
+
+if __name__ == "__main__":
+    for method in "fork", "spawn":
+        worker = multiprocessing.get_context(method).Process(target=work)
+        worker.start()
+        worker.join()
 """
 
 GEVENT = """
@@ -79,6 +96,24 @@ def test_cf_13_a_configuration_follows_the_store_after_a_fork(folkmoot_server: S
 
 def test_cf_23_a_callback_runs_in_each_forked_worker(folkmoot_server: Store, name: str) -> None:
     assert run_script(FORK_WITH_CALLBACK, folkmoot_server.endpoint, name) == "{'n': 1} {'n': 2}\n" * 2
+
+
+def test_c_20_workers_share_an_id_and_servers_do_not(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delenv("KUBERNETES_SERVICE_HOST", raising=False)
+    server = tmp_path / "server.py"
+    server.write_text(WORKERS)
+
+    ids = set()
+    for port in "80", "81":
+        forked, spawned = subprocess.check_output([sys.executable, server, port], timeout=60).split()
+        assert forked == spawned
+        ids.add(forked)
+    assert len(ids) == 2
+
+
+def test_c_20_a_pickled_client_keeps_its_chosen_id() -> None:
+    client = Client("127.0.0.1:1", instance_id="web-1")
+    assert pickle.loads(pickle.dumps(client.namespace("a/"))).instance_id == "web-1"
 
 
 def test_a_wait_lets_other_greenlets_run(folkmoot_server: Store, name: str) -> None:

@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 use crate::clock::ClockCheck;
 use crate::environment;
 use crate::error::{Error, ErrorKind, Result};
+use crate::identity::Process;
 use crate::lease_keeper::Keeper;
 use crate::lease_keeper::spares::Spares;
 use crate::namespace::Namespace;
@@ -108,6 +109,22 @@ impl Client {
     #[doc(hidden)]
     pub fn secret(&self) -> u128 {
         self.state.load().connections.options.client_secret
+    }
+
+    /// Returns the name of this application in all recipes. See [`ClientBuilder::instance_id`].
+    pub fn instance_id(&self) -> String {
+        self.state.load().connections.options.instance_id.text.clone()
+    }
+
+    /// Returns whether the instance id was set by the user, rather than generated.
+    pub(crate) fn is_instance_id_chosen(&self) -> bool {
+        self.state.load().connections.options.instance_id.is_chosen
+    }
+
+    /// Returns this process as recipes store it: `<instance>:<pid>`.
+    #[doc(hidden)]
+    pub fn process(&self) -> String {
+        Process { instance: self.instance_id(), pid: crate::runtime::pid() }.to_string()
     }
 
     /// Returns the id of the cluster, or 0 before a member has answered.
@@ -242,6 +259,8 @@ pub struct ClientBuilder {
     namespace: Vec<u8>,
     options: Options,
     reads_environment: bool,
+    instance_id: Option<String>,
+    program_arguments: Option<Vec<String>>,
 }
 
 /// Omits the endpoints, which have not been checked for credentials yet.
@@ -254,7 +273,14 @@ impl std::fmt::Debug for ClientBuilder {
 impl Default for ClientBuilder {
     fn default() -> Self {
         let options = Options { zone: environment::variable("ZONE"), ..Options::default() };
-        Self { endpoints: None, namespace: Vec::new(), options, reads_environment: true }
+        Self {
+            endpoints: None,
+            namespace: Vec::new(),
+            options,
+            reads_environment: true,
+            instance_id: None,
+            program_arguments: None,
+        }
     }
 }
 
@@ -370,6 +396,23 @@ impl ClientBuilder {
         self
     }
 
+    /// Names this application in registrations, locks, elections, jobs and configuration reports. The id has at most
+    /// 200 bytes, and no slashes or spaces. The workers of one server should share it.
+    ///
+    /// The default is `FOLKMOOT_INSTANCE_ID`, or else the pod name in Kubernetes, or else the host name with a hash of
+    /// the command line and `PORT`.
+    pub fn instance_id(mut self, id: impl Into<String>) -> Self {
+        self.instance_id = Some(id.into());
+        self
+    }
+
+    /// Replaces the command line in a generated instance id. An interpreter's own arguments differ between workers.
+    #[doc(hidden)]
+    pub fn program_arguments(mut self, arguments: Vec<String>) -> Self {
+        self.program_arguments = Some(arguments);
+        self
+    }
+
     /// Runs the client's background tasks on the caller's tokio runtime instead of this crate's two dedicated threads.
     ///
     /// Sessions are lost if the caller blocks that runtime for longer than their TTL.
@@ -404,8 +447,8 @@ impl ClientBuilder {
     /// Creates the client without waiting for a connection.
     ///
     /// # Errors
-    /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if there is no endpoint, or if an endpoint, a TLS file
-    /// or the interval of [`auto_sync`](Self::auto_sync) is invalid.
+    /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if there is no endpoint, or if an endpoint, a TLS file,
+    /// the instance id or the interval of [`auto_sync`](Self::auto_sync) is invalid.
     pub fn connect_lazy(self) -> Result<Client> {
         self.connect_lazy_with_secret(rand::random())
     }
@@ -413,8 +456,10 @@ impl ClientBuilder {
     /// Like [`connect_lazy`](Self::connect_lazy), but also owns the leases of the client with this [`Client::secret`].
     #[doc(hidden)]
     pub fn connect_lazy_with_secret(self, secret: u128) -> Result<Client> {
-        let Self { endpoints, namespace, mut options, reads_environment } = self;
+        let Self { endpoints, namespace, mut options, reads_environment, instance_id, program_arguments } =
+            self;
         options.client_secret = secret;
+        options.instance_id = environment::instance_id(instance_id, program_arguments)?;
         if reads_environment && options.tls.is_none() {
             options.tls = environment::tls(environment::variable)?;
         }

@@ -1,8 +1,10 @@
 //! Defaults from the environment variables that the command line reads too (C-12).
 
+use std::ffi::OsString;
 use std::time::Duration;
 
 use crate::error::{Error, Result};
+use crate::identity::InstanceId;
 use crate::transport::options::{BindLeases, KEEP_EXPIRED_MAX};
 use crate::transport::password::Password;
 use crate::transport::tls::Tls;
@@ -28,9 +30,17 @@ pub fn host() -> String {
     name.filter(|name| !name.is_empty()).unwrap_or_else(|| "localhost".to_owned())
 }
 
-/// Returns `host:pid`.
-pub(crate) fn process() -> String {
-    format!("{}:{}", host(), crate::runtime::pid())
+/// Returns the instance id of this process. `arguments` replaces its command line.
+pub(crate) fn instance_id(option: Option<String>, arguments: Option<Vec<String>>) -> Result<InstanceId> {
+    let text = |raw: OsString| raw.to_string_lossy().into_owned();
+    let arguments = arguments.unwrap_or_else(|| std::env::args_os().map(text).collect());
+    InstanceId::resolve(option, &host(), &arguments, |name| std::env::var_os(name).map(text))
+}
+
+/// Returns the instance id that a client gets with these [program arguments](crate::ClientBuilder::program_arguments).
+#[doc(hidden)]
+pub fn default_instance_id(arguments: Vec<String>) -> Result<String> {
+    Ok(instance_id(None, Some(arguments))?.text)
 }
 
 /// Returns the author of a release. `user` is the login at the store.

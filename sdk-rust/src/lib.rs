@@ -56,6 +56,7 @@ mod error;
 mod ffi_types;
 mod history;
 mod holdings;
+mod identity;
 pub mod kv;
 mod lease;
 mod lease_deadline;
@@ -132,8 +133,8 @@ pub use transport::tls::Tls;
 pub use watch::{WatchBatch, WatchBuilder, Watcher, WhenFull};
 #[doc(hidden)]
 pub use {
-    environment::host, pages::Pages, recipes::catalog::CATALOG_PREFIX, recipes::claim::Claim,
-    recipes::claim::ClaimInfo, recipes::claim::ClaimKind, recipes::claim_loop::Claims,
+    environment::default_instance_id, environment::host, pages::Pages, recipes::catalog::CATALOG_PREFIX,
+    recipes::claim::Claim, recipes::claim::ClaimInfo, recipes::claim::ClaimKind, recipes::claim_loop::Claims,
     recipes::lead::Candidate, recipes::lead::LeaderRun, recipes::shared_lock::LockMode,
     recipes::wait_queue::WITHDRAWAL_MAX, transport::endpoint::dial, transport::endpoint::dial_socket,
     view::PrefixView, view::ViewEvent,

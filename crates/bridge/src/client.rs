@@ -66,6 +66,10 @@ pub struct ConnectOptions {
     pub auto_sync: Option<Duration>,
     /// The leases that end about a second after this process dies.
     pub bind_leases: Option<sdk::BindLeases>,
+    /// Name of the application in all recipes.
+    pub instance_id: Option<String>,
+    /// The command line as the language sees it, from which the default instance id is generated.
+    pub program_arguments: Option<Vec<String>>,
 }
 
 /// Omits the private key.
@@ -157,6 +161,13 @@ fn builder(options: ConnectOptions) -> Result<sdk::ClientBuilder> {
     }
     if let Some(leases) = options.bind_leases {
         builder = builder.bind_leases(leases);
+    }
+
+    if let Some(id) = options.instance_id {
+        builder = builder.instance_id(id);
+    }
+    if let Some(arguments) = options.program_arguments {
+        builder = builder.program_arguments(arguments);
     }
     Ok(builder)
 }
@@ -300,6 +311,11 @@ impl Client {
         let full_prefix = [&*self.0.prefix, &prefix].concat();
         let client = self.sdk()?.namespace(prefix);
         Ok(Self::wrap(self.0.life.clone(), full_prefix, client))
+    }
+
+    /// Returns the name of the application in all recipes.
+    pub fn instance_id(&self) -> String {
+        self.0.client.instance_id()
     }
 
     /// Returns the id of the cluster, or 0 before a member has answered.

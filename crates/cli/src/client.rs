@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::conventions::conventions;
 use crate::failure::{EtcdExit, Failure, Result};
+use crate::instance_id;
 use crate::named_contexts::LoginHandle;
 
 /// How long to wait for a response before checking whether any endpoint is listening at all.
@@ -182,6 +183,7 @@ impl ConnectOptions {
     /// Returns a builder with all options but the token.
     fn builder(&self) -> ClientBuilder {
         let mut builder = Client::builder()
+            .program_arguments(instance_id::program_arguments())
             .ignore_environment()
             .endpoints(self.endpoints.clone())
             .connect_timeout(self.dial_timeout)

@@ -31,6 +31,7 @@ mod conventions;
 mod failure;
 mod globals;
 mod help;
+mod instance_id;
 mod named_contexts;
 mod os;
 mod outages;

@@ -36,6 +36,8 @@ struct ConnectOptions {
     request_timeout: Option<Duration>,
     auto_sync: Option<Duration>,
     bind_leases: Option<bridge::BindLeases>,
+    instance_id: Option<String>,
+    program_arguments: Option<Vec<String>>,
 }
 
 #[uniffi::export]
@@ -60,6 +62,10 @@ impl NativeClient {
 
     pub fn namespace(&self, prefix: Bytes) -> Result<Self> {
         Ok(Self(self.0.namespace(prefix)?))
+    }
+
+    pub fn instance_id(&self) -> String {
+        self.0.instance_id()
     }
 
     pub fn cluster_id(&self) -> u64 {

@@ -296,7 +296,7 @@ class Config:
         respond within ``initial_timeout``, 5 s by default. Changes are batched until none has arrived for
         ``debounce``, 0.05 s by default.
 
-        Rollouts select the reader by its ``labels`` and its ``id``, which is the host name by default.
+        Rollouts select the reader by its ``labels`` and its ``id``, which is the instance id by default.
         ``age_key_file`` has the private keys that decrypt secrets; ``FOLKMOOT_AGE_KEY_FILE`` by default.
         """
         selection = enc.texts(extends, "extends"), enc.texts(profiles, "profiles")

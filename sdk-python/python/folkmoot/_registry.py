@@ -139,7 +139,7 @@ class Registry:
         ``async with registry.register("users", port=8080):`` drains the instance for ``drain`` seconds at the
         end, and deregisters it. Without ``async with``, do both yourself.
 
-        ``host`` defaults to the local address used to reach the store, and ``id`` to a generated one. ``ttl``
+        ``host`` defaults to the local address used to reach the store, and ``id`` to the instance id. ``ttl``
         is how long the instance stays registered without contact with the store, 15 s by default. ``health``
         is a check that runs at once, and then every five seconds.
 

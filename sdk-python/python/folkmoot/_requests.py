@@ -7,6 +7,7 @@ import dataclasses
 import json
 import os
 import socket
+import sys
 from collections.abc import Mapping
 from typing import Any, TypedDict
 from urllib.parse import urlsplit
@@ -51,6 +52,13 @@ class Options(TypedDict):
     request_timeout: float | None
     auto_sync: float | None
     bind_leases: str | None
+    instance_id: str | None
+
+
+def native_client(options: Options) -> native.Client:
+    # A spawned worker has a command line of its own, but the same `sys.argv` as its parent.
+    arguments = [str(argument).encode(errors="replace").decode() for argument in sys.argv]
+    return native.Client(**options, program_arguments=arguments)
 
 
 class ClientBase:
@@ -71,6 +79,7 @@ class ClientBase:
         request_timeout: object,
         auto_sync: object,
         bind_leases: object,
+        instance_id: object,
     ) -> None:
         options: Options = {
             "endpoints": enc.endpoints(endpoints),
@@ -85,8 +94,9 @@ class ClientBase:
             "bind_leases": None
             if bind_leases is None
             else enc.choice(bind_leases, "bind_leases", BindLeases),
+            "instance_id": enc.optional_text(instance_id, "instance_id"),
         }
-        client = native.Client(**options)
+        client = native_client(options)
         if options["endpoints"] is None:
             # Store the endpoints, because a process that unpickles this client may have a different
             # environment.
@@ -102,12 +112,17 @@ class ClientBase:
         return self._options
 
     def __setstate__(self, options: Options) -> None:
-        self._open(options, native.Client(**options))
+        self._open(options, native_client(options))
 
     def __repr__(self) -> str:
         options = self._options
         namespace = f", namespace={options['namespace']!r}" if options["namespace"] else ""
         return f"{type(self).__name__}({','.join(options['endpoints'] or ())!r}{namespace})"
+
+    @property
+    def instance_id(self) -> str:
+        """The name of this application in all recipes."""
+        return self._native.instance_id()
 
     @property
     def cluster_id(self) -> int:

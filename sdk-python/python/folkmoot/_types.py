@@ -188,7 +188,7 @@ class Contender:
 
     key: bytes
     owner: bytes
-    """The text that the contender passed as ``owner``, or else ``host:pid``."""
+    """The text that the contender passed as ``owner``, or else ``instance:pid``."""
     lease: int
     revision: int
     """Position in the queue; for the holder, the fencing token."""
@@ -478,7 +478,7 @@ class ReaderStatus:
     user: str
     """The user that the store has authenticated; empty without a login, and on etcd."""
     process: str
-    """Host name and process id, as ``host:pid``."""
+    """Instance id and process id, as ``instance:pid``."""
     labels: Mapping[str, str]
     release: int
     """The release that it runs; 0 for none."""

@@ -89,7 +89,7 @@ module Folkmoot
     # @param cache_dir folder for the last valid configuration, so that the program can start without the store
     # @param initial_timeout how long to wait for the store before falling back to the cache
     # @param debounce changes are batched until none has arrived for this long
-    # @param id id in reports and in rollouts to a percentage; the host name by default
+    # @param id id in reports and in rollouts to a percentage; the instance id by default
     # @param labels labels by which a rollout can select this reader
     # @param profiles select the documents of YAML and properties items, as in Spring
     # @param as_written whether a number that would print differently, such as +0123+ or +1.10+, arrives as its text

@@ -25,7 +25,7 @@ use crate::session::{Session, SessionBuilder, SessionOptions};
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[cfg_attr(feature = "uniffi", derive(uniffi::Record))]
 pub struct AcquireOptions {
-    /// The description of a lock's owner, or the value that a leader publishes; `host:pid` if empty.
+    /// The description of a lock's owner, or the value that a leader publishes; `instance:pid` if empty.
     pub value: Bytes,
     /// How long the lock or leadership survives without contact with the store; 15 s by default, at least 5 s.
     pub ttl: Option<Duration>,
@@ -58,7 +58,8 @@ impl Client {
     /// As [`Client::lock_with`], in any mode.
     #[doc(hidden)]
     pub async fn lock_as(&self, name: &str, mode: LockMode, options: AcquireOptions) -> Result<Guard> {
-        let waiter = &WaiterOptions { value: owner_or_default(options.value), ..WaiterOptions::default() };
+        let waiter =
+            &WaiterOptions { value: owner_or_default(self, options.value), ..WaiterOptions::default() };
         let attempt = |session| async move {
             wait_queue::acquire_as(&session, name, mode, WhenTaken::WaitAndRecord, waiter.clone()).await
         };
@@ -91,7 +92,7 @@ impl Client {
         check_name(name)?;
 
         let open = self.session_with_ttl(options.ttl).private();
-        let owner = owner_or_default(options.value);
+        let owner = owner_or_default(self, options.value);
         let attempt = async {
             match try_lock_in(open.clone().or_spare(), name, &owner).await {
                 // An operator may have revoked the spare lease, which says nothing about the lock.

@@ -1,8 +1,7 @@
 //! The names and kinds of jobs, queues, groups, elections and contended locks, below one reserved prefix (M-15).
 //!
 //! A record is the empty key `.folkmoot/recipes/<name>/<kind>`. No recipe depends on its record, so a client without
-//! the right to write it still works. Only a leader gives its record a value: the reason for which its work has failed,
-//! or `stalled <milliseconds since 1970>` while its event loop is blocked.
+//! the right to write it still works. Only a leader gives its record a value: see [`ElectionRecord`].
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -15,6 +14,7 @@ use super::waiter::{Waiter, until_deleted};
 use crate::auth::{Access, Permission};
 use crate::client::Client;
 use crate::error::{Error, ErrorKind, Result};
+use crate::identity::Process;
 use crate::kv::{Compare, Delete, Is, Keys, Put, Txn, TxnResponse};
 use crate::outage::{is_explained, is_outage};
 use crate::scan;
@@ -28,7 +28,7 @@ pub const CATALOG_PREFIX: &str = ".folkmoot/recipes/";
 const STALL_PREFIX: &str = "stalled ";
 /// Most records that a client remembers. If there are more, it forgets all.
 const REMEMBERED_MAX: usize = 1024;
-/// A record is empty or has a short reason, but a later version may give it more.
+/// A record has at most a short reason and a process, but a later version may give it more.
 const RECORD_BYTES_MAX: usize = 1024;
 /// Time for which a waiter waits before it records its lock.
 const LONG_WAIT: Duration = Duration::from_secs(5);
@@ -131,10 +131,47 @@ async fn may_write(client: &Client, user: &str, key: &[u8]) -> Result<bool> {
     Ok(false)
 }
 
+/// The value of an election's record, which has two lines.
+///
+/// The first is the status: empty, the reason for a failure, or `stalled <milliseconds since 1970>`. The second is the
+/// leader's process, since the leader's own key may hold any value.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ElectionRecord<'a> {
+    /// The leader.
+    pub process: Option<Process>,
+    /// The time since which its event loop has been blocked.
+    pub stalled_since_ms: Option<i64>,
+    /// The reason why its work has failed.
+    pub failure: Option<&'a [u8]>,
+}
+
+impl<'a> ElectionRecord<'a> {
+    /// Decodes a record.
+    pub fn parse(record: &'a [u8]) -> Self {
+        let mut lines = record.split(|byte| *byte == b'\n');
+        let status = lines.next().unwrap_or_default();
+        let process = lines.next().and_then(Process::parse);
+
+        let stall = std::str::from_utf8(status).ok().and_then(|status| status.strip_prefix(STALL_PREFIX));
+        let stalled_since_ms = stall.and_then(|ms| ms.parse::<i64>().ok());
+        let has_failed = !status.is_empty() && stalled_since_ms.is_none();
+        Self { process, stalled_since_ms, failure: has_failed.then_some(status) }
+    }
+
+    /// Returns the record of `process` with this status.
+    pub fn encode(status: &str, process: &str) -> String {
+        format!("{}\n{process}", status.replace('\n', " "))
+    }
+}
+
+fn record_of(leader: &Waiter, status: &str) -> String {
+    ElectionRecord::encode(status, &leader.session.client().process())
+}
+
 /// Puts the record of an election, if `leader` still leads.
 async fn put_election(leader: &Waiter, reason: &str) -> Result<TxnResponse> {
     let key = RecipeKind::Election.key(&leader.name);
-    let put = Put::new(&key, reason).lease(leader.session.lease());
+    let put = Put::new(&key, record_of(leader, reason)).lease(leader.session.lease());
     commit_leased(&leader.session, key.as_bytes(), &Txn::new().when(leader.fence()).and_then(put)).await
 }
 
@@ -190,7 +227,10 @@ pub(super) async fn record_failure(leader: &Waiter, reason: &str) {
 
 /// Changes the start of the stall in a leader's record. Leaves a failure or the record of a successor alone.
 pub(super) async fn record_stall(leader: &Waiter, old_ms: Option<i64>, new_ms: Option<i64>) -> Result<()> {
-    let encode = |since_ms: Option<i64>| since_ms.map(|ms| format!("{STALL_PREFIX}{ms}")).unwrap_or_default();
+    let encode = |since_ms: Option<i64>| {
+        let status = since_ms.map(|ms| format!("{STALL_PREFIX}{ms}")).unwrap_or_default();
+        record_of(leader, &status)
+    };
     let key = RecipeKind::Election.key(&leader.name);
     let lease = leader.session.lease();
 
@@ -204,7 +244,7 @@ pub(super) async fn record_stall(leader: &Waiter, old_ms: Option<i64>, new_ms: O
 
 /// Returns the start of the stall that the record of an election reports, in milliseconds since 1970.
 pub fn stalled_since_ms(record: &[u8]) -> Option<i64> {
-    std::str::from_utf8(record).ok()?.strip_prefix(STALL_PREFIX)?.parse().ok()
+    ElectionRecord::parse(record).stalled_since_ms
 }
 
 /// Keeps a lock recorded from [`LONG_WAIT`] after the first poll until the future is dropped. `queue_keys` is the

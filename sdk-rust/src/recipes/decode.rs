@@ -2,13 +2,14 @@
 
 use bytes::Bytes;
 
-pub use super::catalog::stalled_since_ms;
 use super::catalog::{self, CATALOG_PREFIX, RecipeKind};
+pub use super::catalog::{ElectionRecord, stalled_since_ms};
 #[cfg(feature = "config")]
 pub use super::config::releases::decode::{ConfigKey, ReportedRejection};
 pub use super::job::decode::JobKey;
 use super::keys;
 pub use super::message_queue::decode::DeadLetter;
+pub use crate::identity::Process;
 
 /// Returns the recipe that a key of the index records.
 pub fn recorded_recipe(key: &[u8]) -> Option<(String, RecipeKind)> {

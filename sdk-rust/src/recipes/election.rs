@@ -124,7 +124,7 @@ impl Client {
 }
 
 impl Election {
-    /// Campaigns with this value (`host:pid` if empty), and waits until this process is the leader. There is no timeout.
+    /// Campaigns with this value (`instance:pid` if empty), and waits until this process is the leader. There is no timeout.
     ///
     /// # Errors
     /// - [`SessionLost`](crate::ErrorKind::SessionLost) or [`Closed`](crate::ErrorKind::Closed): the session has
@@ -136,7 +136,7 @@ impl Election {
     /// Dropping the future withdraws the candidacy in the background. If the candidate has just won, it resigns.
     pub async fn campaign(&self, value: impl AsRef<[u8]>) -> Result<Leadership> {
         meters::announce_election(&self.name);
-        let value = owner_or_default(Bytes::copy_from_slice(value.as_ref()));
+        let value = owner_or_default(self.session.client(), Bytes::copy_from_slice(value.as_ref()));
         let options = WaiterOptions { value, ..WaiterOptions::default() };
         let lock = wait_queue::acquire(&self.session, &self.name, options).await.map_err(not_leader)?;
         catalog::record_leader(lock.waiter()).await.map_err(not_leader)?;

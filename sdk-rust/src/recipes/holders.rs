@@ -93,7 +93,7 @@ fn is_count(value: &str) -> bool {
     value.parse::<u32>().is_ok()
 }
 
-/// Distinguishes a schedule from `host:pid`, because the name of a lock may end with `/members`, too.
+/// Distinguishes a schedule from `instance:pid`, because the name of a lock may end with `/members`, too.
 fn is_schedule(value: &str) -> bool {
     let Some(word) = value.split_whitespace().next() else { return false };
     let begins_like_schedule = word.starts_with(|first: char| first.is_ascii_digit() || "*@".contains(first));
@@ -266,7 +266,7 @@ impl Client {
         &self,
         ranges: Vec<Keys>,
         limit: usize,
-        merge: fn(Vec<LockStatus>) -> Vec<LockStatus>,
+        merge: impl Fn(Vec<LockStatus>) -> Vec<LockStatus>,
     ) -> Result<Vec<LockStatus>> {
         let Scan { folders, elections, .. } = self.scan(ranges).await?;
 

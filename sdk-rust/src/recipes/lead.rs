@@ -231,9 +231,10 @@ impl Candidate {
             return Ok(Leadership::new(lock));
         }
 
-        let value = &owner_or_default(self.value.clone());
-        let attempt = |session| async move {
-            let lock = wait(session, value.clone()).await?;
+        let value = &self.value;
+        let attempt = |session: Session| async move {
+            let value = owner_or_default(session.client(), value.clone());
+            let lock = wait(session, value).await?;
             catalog::record_leader(lock.waiter()).await?;
             Ok(Leadership::new(lock))
         };
@@ -303,7 +304,7 @@ impl LeaderRun {
             tracing::warn!(name, error = %failure, "work of the leader failed during an outage, campaigning again");
             true
         } else {
-            tracing::error!(name, error = %failure, "work of the leader failed, and this process campaigns no more");
+            tracing::error!(name, error = %failure, "work of the leader failed, so it has resigned");
             false
         }
     }

@@ -32,7 +32,7 @@ pub use super::wait_queue::WaiterOptions as MutexOptions;
 use super::wait_queue::{self, Gate, HeldLock};
 use super::waiter::{Waiter, WhenTaken, blocked_by, lock_taken};
 use super::{keys, orphan_cleanup, retry};
-use crate::environment;
+use crate::client::Client;
 use crate::error::{Error, ErrorKind, Result};
 use crate::kv::{Compare, Get, Is, KeyValue, Keys, Order, Put, SortBy, Txn};
 use crate::metrics::meters::{ACQUIRED, Timer};
@@ -71,9 +71,9 @@ impl From<KeyValue> for Contender {
     }
 }
 
-/// Returns `owner`, or `host:pid` if it is empty.
-pub(super) fn owner_or_default(owner: Bytes) -> Bytes {
-    if owner.is_empty() { environment::process().into() } else { owner }
+/// Returns `owner`, or `instance:pid` if it is empty.
+pub(super) fn owner_or_default(client: &Client, owner: Bytes) -> Bytes {
+    if owner.is_empty() { client.process().into() } else { owner }
 }
 
 impl Session {
@@ -86,7 +86,7 @@ impl Session {
             mode: LockMode::Exclusive,
             when_taken: WhenTaken::WaitAndRecord,
         };
-        mutex.owner(environment::process())
+        mutex.owner(self.client().process())
     }
 }
 
@@ -94,7 +94,8 @@ impl Mutex {
     /// Replaces all options.
     #[doc(hidden)]
     pub fn options(mut self, options: MutexOptions) -> Self {
-        self.options = MutexOptions { value: owner_or_default(options.value), ..options };
+        self.options =
+            MutexOptions { value: owner_or_default(self.session.client(), options.value), ..options };
         self
     }
 
@@ -112,7 +113,7 @@ impl Mutex {
         self
     }
 
-    /// Sets a description of this client, which [`Mutex::contenders`] returns; `host:pid` by default.
+    /// Sets a description of this client, which [`Mutex::contenders`] returns; `instance:pid` by default.
     pub fn owner(mut self, owner: impl AsRef<[u8]>) -> Self {
         self.options.value = Bytes::copy_from_slice(owner.as_ref());
         self

@@ -17,7 +17,6 @@ use super::membership::{Group, Membership, Recipe};
 use super::state::{KeyAt, RecipeState, exactly, key_bytes};
 use super::waiter::Waiter;
 use crate::client::Client;
-use crate::environment;
 use crate::error::{Error, ErrorKind, Result};
 use crate::kv::{Compare, Get, GetResponse, Order, Put, SortBy, Txn};
 
@@ -164,7 +163,7 @@ impl Shards {
             let is_assigned = assignee == Some(lease);
             let Some(kv) = kv else {
                 if is_assigned && txn.success.len() < BATCH {
-                    let put = Put::new(key(index), environment::process()).lease(lease);
+                    let put = Put::new(key(index), group.session.client().process()).lease(lease);
                     txn = txn.when(Compare::absent(key(index))).and_then(put);
                 }
                 continue;

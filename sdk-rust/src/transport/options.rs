@@ -7,6 +7,7 @@ use super::names::Resolver;
 use super::password::Password;
 use super::sockets::SocketSource;
 use super::tls::Tls;
+use crate::identity::InstanceId;
 
 const CONNECT_TIMEOUT_DEFAULT: Duration = Duration::from_secs(2);
 const REQUEST_TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
@@ -63,9 +64,11 @@ pub(crate) struct Options {
     pub sockets: Option<SocketSource>,
     /// Author of releases, in place of the user of this process.
     pub author: Option<String>,
+    /// A forked child inherits it.
+    pub instance_id: InstanceId,
 }
 
-/// The caller must add the endpoints and the client secret.
+/// The caller must add the endpoints, the client secret and the instance id.
 impl Default for Options {
     fn default() -> Self {
         Self {
@@ -84,6 +87,7 @@ impl Default for Options {
             keep_expired: KEEP_EXPIRED_MAX,
             sockets: None,
             author: None,
+            instance_id: InstanceId::default(),
         }
     }
 }

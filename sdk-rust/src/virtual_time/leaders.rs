@@ -14,10 +14,10 @@ use crate::recipes::acquire::AcquireOptions;
 use crate::recipes::registry::Health;
 use crate::virtual_store::{self as store, Fault, outage};
 
-/// Returns all values that the record of the election `e` has had.
+/// Returns each status that the record of the election `e` has had.
 fn records() -> Vec<String> {
     let puts = store::with(|store| store.puts(".folkmoot/recipes/e/election"));
-    puts.iter().map(|kv| String::from_utf8_lossy(&kv.value).into_owned()).collect()
+    puts.iter().map(|kv| String::from_utf8_lossy(&kv.value).split_once('\n').unwrap().0.to_owned()).collect()
 }
 
 #[test]

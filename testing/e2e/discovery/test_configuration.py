@@ -4,7 +4,6 @@ import json
 import re
 import shlex
 import signal
-import socket
 import subprocess
 
 import pytest
@@ -26,8 +25,8 @@ def refusal(stage, *words):
     return result.stdout + result.stderr
 
 
-def start(stage, name, *words):
-    return stage.start(name, *stage.client, "--command-timeout=60s", *words)
+def start(stage, name, *words, **variables):
+    return stage.start(name, *stage.client, "--command-timeout=60s", *words, **variables)
 
 
 def until_current(stage, namespace):
@@ -365,14 +364,25 @@ def test_the_past_of_a_key_survives_a_crash_and_ends_at_a_compaction(stage):
     until(lambda: "jobs/a/ " in stage.cli("top", "--duration=200ms"))
 
 
+def test_c_20_a_command_inherits_the_id_of_its_wrapper(stage):
+    inner = [*stage.client, "lock", "inner", "--", "sleep", "600"]
+    start(stage, "wrapper", "lock", "outer", "--", *inner)
+    until(lambda: len(read(stage, "locks")) == 2)
+
+    wrapper_id, wrapper_pid = stage.cli("leader", "outer").split(":")
+    command_id, command_pid = stage.cli("leader", "inner").split(":")
+    assert wrapper_id == command_id
+    assert wrapper_pid != command_pid
+
+
 def test_m_14_a_lock_is_held_since_its_predecessor_left(stage):
     first = start(stage, "first", "lock", "--ttl=600", "import")
     key = until(lambda: stage.log("first")).strip()
-    second = start(stage, "second", "lock", "--ttl=600", "import")
+    second = start(stage, "second", "lock", "--ttl=600", "import", FOLKMOOT_INSTANCE_ID="importer")
     until(lambda: read(stage, "locks")[0]["waiters"])
     first.terminate()
     until(lambda: stage.log("second"))
-    assert stage.cli("leader", "import") == f"{socket.gethostname()}:{second.pid}\n"
+    assert stage.cli("leader", "import") == f"importer:{second.pid}\n"
     assert read(stage, "locks")[0]["since_ms"] == read(stage, "history", key)[0]["time_ms"]
 
 

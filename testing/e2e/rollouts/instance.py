@@ -78,7 +78,7 @@ class Instance:
         port = self._site.port()
         variables = {
             "FOLKMOOT_ENDPOINTS": (self.link or self._stage.member).endpoint,
-            "FOLKMOOT_READER_ID": self.name,
+            "FOLKMOOT_INSTANCE_ID": self.name,
             "NAMESPACE": namespace,
             "NODE_SDK": self._stage.node_sdk,
             "SERVICE": self._stage.service,

@@ -34,6 +34,7 @@ use self::watchdog::{Launch, Report, Watchdog};
 use crate::client::ConnectOptions;
 use crate::conventions::conventions;
 use crate::failure::{EXIT_FAILURE, Failure, Result};
+use crate::instance_id;
 use crate::named_contexts::NAME_VARIABLE;
 use crate::output::note;
 use crate::signals::StopRequests;
@@ -179,7 +180,7 @@ impl Running {
             program: program.clone(),
             arguments: arguments.to_vec(),
             removed_variables: withheld.to_vec(),
-            added_variables: Vec::new(),
+            added_variables: vec![instance_id::variable()?],
             time: held.map(|(session, _)| session.remaining()),
         };
         if let Some(context) = CONTEXT.get() {

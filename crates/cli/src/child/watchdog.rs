@@ -15,7 +15,7 @@ use std::os::unix::process::CommandExt as _;
 use std::process::{Child, ChildStdin, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use folkmoot_client::recipes::decode::recorded_recipe;
+use folkmoot_client::recipes::decode::{ElectionRecord, recorded_recipe};
 use folkmoot_client::{Client, Compare, Is, Put, RecipeKind, Session};
 use rustix::io::{Errno, FdFlags, fcntl_setfd};
 use rustix::process::{Pid, WaitOptions, getpid, wait};
@@ -70,6 +70,8 @@ struct Release {
     connect: ConnectOptions,
     /// The password file may name another user by the time of the release, so the lease needs its owner's secret (S-17).
     client_secret: u128,
+    /// The holder of the lease, as `instance:pid`.
+    process: String,
 }
 
 impl Release {
@@ -77,20 +79,21 @@ impl Release {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let store = runtime.block_on(self.connect.store_with_secret(self.client_secret))?;
         // The release matters more than its explanation.
-        let _ = runtime.block_on(record_crash(&store, self.lease));
+        let _ = runtime.block_on(record_crash(&store, self.lease, &self.process));
         runtime.block_on(store.lease_revoke(self.lease))?;
         Ok(())
     }
 }
 
 /// Leaves a reason in the record of an election that `lease` leads. The revocation would look like a resignation.
-async fn record_crash(store: &Client, lease: i64) -> folkmoot_client::Result<()> {
+async fn record_crash(store: &Client, lease: i64, process: &str) -> folkmoot_client::Result<()> {
     let with_keys = true;
     let Some(state) = store.lease_ttl(lease, with_keys).await? else { return Ok(()) };
     for key in state.keys {
         if let Some((_, RecipeKind::Election)) = recorded_recipe(&key) {
             let is_own = Compare::lease(key.clone(), Is::Equal, lease);
-            let reason = Put::new(key, "its process was killed or has stalled").lease(lease);
+            let record = ElectionRecord::encode("its process was killed or has stalled", process);
+            let reason = Put::new(key, record).lease(lease);
             store.txn().when(is_own).and_then(reason).commit().await?;
         }
     }
@@ -119,6 +122,7 @@ impl Watchdog {
             ttl: session.ttl(),
             connect: connect.clone(),
             client_secret: session.client().secret(),
+            process: session.client().process(),
         });
         let group = request_start(&socket, launch, release).inspect_err(|_| end(&mut process))?;
         let tree = ProcessTree::new(group, Pid::from_child(&process));

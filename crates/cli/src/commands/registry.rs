@@ -140,7 +140,7 @@ struct RegisterArgs {
     /// Command to run while registered, with its arguments, after --
     #[arg(last = true)]
     command: Vec<OsString>,
-    /// Instance ID, unique within the service [default: generated]
+    /// Instance ID, unique within the service [default: FOLKMOOT_INSTANCE_ID, or generated from the host name]
     #[arg(long, default_value = "", hide_default_value = true)]
     id: String,
     /// Weight in load balancing; 0 receives no requests

@@ -26,7 +26,7 @@ const ENDPOINT_DEFAULT: &str = "127.0.0.1:2379";
 const COMMAND_TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
 const DIAL_TIMEOUT_DEFAULT: Duration = Duration::from_secs(2);
 /// Options of single commands that have a variable, too.
-const COMMAND_OPTIONS: [&str; 5] = ["age-key-file", "author", "expect-recipients", "labels", "reader-id"];
+const COMMAND_OPTIONS: [&str; 5] = ["age-key-file", "author", "expect-recipients", "instance-id", "labels"];
 
 /// Options of every command.
 #[derive(Args)]

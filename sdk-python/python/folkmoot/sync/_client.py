@@ -96,6 +96,7 @@ class Client(ClientBase):
         request_timeout: float | None = None,
         auto_sync: float | None = None,
         bind_leases: BindLeases | None = None,
+        instance_id: str | None = None,
     ) -> None:
         """Configure the client, without connecting yet.
 
@@ -115,6 +116,8 @@ class Client(ClientBase):
             new members to its endpoints. Disabled by default.
         :param bind_leases: the leases that end about a second after this process dies; by default those of
             registrations. With ``"all"``, a faulty proxy can let two leaders work for a moment.
+        :param instance_id: names this application in all recipes. The default is ``FOLKMOOT_INSTANCE_ID``, or
+            else an id generated from the pod or host name, which the workers of one server share.
         """
         super().__init__(
             endpoints,
@@ -127,6 +130,7 @@ class Client(ClientBase):
             request_timeout,
             auto_sync,
             bind_leases,
+            instance_id,
         )
 
     def __enter__(self) -> Client:
@@ -356,7 +360,7 @@ class Client(ClientBase):
         this process is next elected. Any other exception is logged and raised. A loss cancels a coroutine; a
         thread must call ``leadership.check()``.
 
-        :param value: published during the leadership; ``host:pid`` by default.
+        :param value: published during the leadership; ``instance:pid`` by default.
         :param ttl: seconds that the leadership survives without contact with the store, 15 by default.
         :param timeout: seconds after which a campaign raises ``DeadlineExceeded``.
         :param health: a check that runs every five seconds during the leadership. After three failures in a

@@ -29,7 +29,6 @@ use super::schedule::Schedule;
 use super::waiter::Waiter;
 use crate::client::Client;
 use crate::clock::{SKEW_MAX_MS, now_ms};
-use crate::environment;
 use crate::error::{Error, ErrorKind, Result};
 use crate::kv::{Compare, Delete, Get, Is, KeyValue, Put, Txn};
 use crate::metrics::meters;
@@ -284,7 +283,14 @@ impl Job {
     }
 
     /// Returns the record with which `next` starts. `modified` is the revision of `last`.
-    fn record_of(&self, next: NextRun, last: Option<&Record>, modified: i64, now: i64) -> Record {
+    fn record_of(
+        &self,
+        runner: String,
+        next: NextRun,
+        last: Option<&Record>,
+        modified: i64,
+        now: i64,
+    ) -> Record {
         let schedule = self.schedule.to_string();
         let is_new_tick = next.attempt == 1 && next.request.is_none();
         let skipped =
@@ -310,7 +316,7 @@ impl Job {
             run: JobRun {
                 tick_ms: next.tick_ms,
                 attempt: next.attempt,
-                runner: environment::process(),
+                runner,
                 state: RunState::Running,
                 error: None,
                 started_ms: now,
@@ -323,7 +329,7 @@ impl Job {
     /// Returns the transaction that claims `next`, if the record `last` still has the revision `modified`.
     fn claim_txn(&self, group: &Group, modified: i64, last: Option<Record>, next: NextRun, now: i64) -> Txn {
         let keys = &self.keys;
-        let record = self.record_of(next, last.as_ref(), modified, now);
+        let record = self.record_of(group.session.client().process(), next, last.as_ref(), modified, now);
 
         // The view may not show a new pause yet.
         let paused = group.view.get(keys.paused.as_bytes()).map_or(0, |kv| kv.create_revision);

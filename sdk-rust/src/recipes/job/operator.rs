@@ -2,7 +2,6 @@
 
 use super::record::{JobKeys, JobRun, RUNS_KEPT, Record};
 use crate::client::Client;
-use crate::environment;
 use crate::error::{Error, ErrorKind, Result};
 use crate::kv::{Compare, Delete, Get, Keys, Order, Put, SortBy, Txn};
 use crate::recipes::catalog::RecipeKind;
@@ -80,7 +79,7 @@ impl Client {
     /// [`NotFound`](ErrorKind::NotFound) if there is no such job.
     pub async fn pause_job(&self, name: &str) -> Result<()> {
         self.existing_job(name).await?;
-        self.put(JobKeys::of(name).paused, environment::process()).await.map(drop)
+        self.put(JobKeys::of(name).paused, self.process()).await.map(drop)
     }
 
     /// Ends a pause. The ticks of the pause count as [missed](crate::MissedTicks).
@@ -102,7 +101,7 @@ impl Client {
             let text = format!("job has no replica that could run it, start one first name={name:?}");
             return Err(Error::new(ErrorKind::FailedPrecondition, text));
         }
-        self.put_with(Put::new(JobKeys::of(name).requested, environment::process())).await.map(drop)
+        self.put_with(Put::new(JobKeys::of(name).requested, self.process())).await.map(drop)
     }
 
     /// Deletes the runs of a retired job, and its name from [`Client::recipes`].

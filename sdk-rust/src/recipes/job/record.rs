@@ -69,7 +69,7 @@ pub struct JobRun {
     pub tick_ms: i64,
     /// Number of the attempt at this tick, from 1.
     pub attempt: u32,
-    /// The replica, as `host:pid`.
+    /// The replica, as `instance:pid`.
     pub runner: String,
     /// Its state.
     pub state: RunState,

@@ -94,10 +94,10 @@ mod tests {
             now += absence * SECOND;
             let tick_ms = job.next_tick(records.last(), now).unwrap();
             now = now.max(tick_ms);
-            let mut record = job.record_of(NextRun::at(tick_ms), records.last(), revision, now);
+            let mut record =
+                job.record_of(String::new(), NextRun::at(tick_ms), records.last(), revision, now);
 
             now += duration * SECOND;
-            record.run.runner.clear();
             record.run.state = RunState::Succeeded;
             record.run.ended_ms = Some(now);
             records.push(record);
@@ -147,7 +147,7 @@ mod tests {
         let slow = job("1m", Latest);
         let last = play(&slow, &[(0, 200); 3]).pop().unwrap();
         let next = NextRun::at(60 * MINUTE);
-        let record = |job: &Job, next| job.record_of(next, Some(&last), 3, 60 * MINUTE);
+        let record = |job: &Job, next| job.record_of(String::new(), next, Some(&last), 3, 60 * MINUTE);
         assert!(last.overruns.is_some());
 
         for extra in [NextRun { request: Some(1), ..next }, NextRun { attempt: 2, ..next }] {

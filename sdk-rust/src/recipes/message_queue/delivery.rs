@@ -8,7 +8,6 @@ use futures_util::StreamExt as _;
 
 use super::ReceiveOptions;
 use super::layout::{Attempts, QueueKeys, new_id};
-use crate::environment;
 use crate::error::{Error, ErrorKind, Result};
 use crate::kv::{Compare, Delete, Is, Keys, Order, Put, SortBy, Txn};
 use crate::outage::{Acceptance, is_outage};
@@ -217,7 +216,7 @@ impl Receiver<'_> {
         let due_ms = now.saturating_add(delay_ms);
         let attempts = Attempts { due_ms, count, since_ms, error: earlier_attempts.error.clone() };
 
-        let put_claim = Put::new(keys.claims.key(id), environment::process()).lease(session.lease());
+        let put_claim = Put::new(keys.claims.key(id), session.client().process()).lease(session.lease());
         let claim =
             self.if_untouched(candidate).and_then(store_attempts(keys, id, &attempts).and_then(put_claim));
         // The lease of the claim shows success, also that of an attempt whose response was lost.

@@ -60,9 +60,10 @@ pub struct Adapter {
 }
 
 impl Adapter {
-    pub fn start(language: &Language) -> Result<Self, String> {
+    pub fn start(language: &Language, instance_id: &str) -> Result<Self, String> {
         let mut command = Command::new(&language.command[0]);
         command.args(&language.command[1..]).stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
+        command.env("FOLKMOOT_INSTANCE_ID", instance_id);
         let started = command.spawn();
         let mut child = started.map_err(|error| format!("{error} command={:?}", language.command))?;
         let pid =

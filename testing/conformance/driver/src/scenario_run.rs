@@ -65,7 +65,7 @@ impl Actor {
     }
 
     async fn start_delegate(&self) -> Result<Arc<Adapter>, String> {
-        let delegate = Adapter::start(&Language::built_in("rust")?)?;
+        let delegate = Adapter::start(&Language::built_in("rust")?, "delegate")?;
         let mut args = self.connection.clone();
         // The store may be unreachable at this step.
         args.insert("lazy".into(), json!(true));
@@ -155,7 +155,7 @@ impl ScenarioRun {
             let foreign = args.remove("foreign").is_some_and(|foreign| foreign == json!(true));
             let language = if foreign { Some(&languages.foreign) } else { turns.next() };
             let language = language.ok_or("no language given")?;
-            let adapter = Arc::new(Adapter::start(language)?);
+            let adapter = Arc::new(Adapter::start(language, name)?);
             let late = args.remove("late").is_some_and(|late| late == json!(true));
             args.insert("endpoints".into(), ways["endpoints"].clone());
             args.insert("tls".into(), ways["tls"].clone());

@@ -11,7 +11,7 @@ steps:
   - {actor: b, op: watch.open, args: {key: .folkmoot/recipes/e/election}, save: record}
   - {ctl: put, args: {key: stuck, value: "1"}}
   - {actor: b, op: election.campaign, args: {name: e, value: b}, within: 45, save: successor}
-  - {actor: b, collect: record, expect: {result: {events: [{event: put, value: "health check failed: stuck"}]}}}
+  - {actor: b, collect: record, expect: {result: {events: [{event: put, value: {$prefix: "health check failed: stuck\na:"}}]}}}
   # That is enough time for two checks.
   - {ctl: hourglass, args: {seconds: 6}}
   - {ctl: keys, args: {prefix: e/}, expect: {result: {count: 1}}}

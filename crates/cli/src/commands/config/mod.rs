@@ -138,7 +138,7 @@ impl SecretArgs {
 /// The identity of a command that runs a configuration.
 #[derive(Args)]
 pub struct ReaderArgs {
-    /// Id in `config readers` and in rollouts [default: FOLKMOOT_READER_ID, or the host name]
+    /// Id in `config readers` and in rollouts [default: FOLKMOOT_INSTANCE_ID, or generated from the host name]
     #[arg(long)]
     id: Option<String>,
     /// Label by which a rollout can select this reader; may be repeated

@@ -49,8 +49,8 @@ pub(crate) struct Identity {
 }
 
 impl Identity {
-    /// Completes the options of a reader from the environment.
-    pub fn new(id: Option<String>, mut labels: BTreeMap<String, String>) -> Result<Self> {
+    /// Completes the labels of a reader from the environment.
+    pub fn new(id: String, mut labels: BTreeMap<String, String>) -> Result<Self> {
         for label in environment::variable("LABELS").iter().flat_map(|labels| labels.split(',')) {
             let invalid =
                 || Error::invalid(format!("FOLKMOOT_LABELS must be NAME=VALUE,... label={label:?}"));
@@ -61,7 +61,6 @@ impl Identity {
             return Err(Error::invalid("the label id is reserved, set the id of the reader instead"));
         }
 
-        let id = id.or_else(|| environment::variable("READER_ID")).unwrap_or_else(environment::host);
         let identity = Self { id, labels };
 
         let bytes = ledger::encode(&identity).len();

@@ -91,7 +91,7 @@ pub struct ConfigOptions {
     pub initial_timeout: Option<Duration>,
     /// Quiet period after which pending changes are applied together; 50 ms by default.
     pub debounce: Option<Duration>,
-    /// Id of the reader; `FOLKMOOT_READER_ID` or the host name by default.
+    /// Id of the reader; the client's instance id by default.
     pub id: Option<String>,
     /// Labels of the reader, in addition to `FOLKMOOT_LABELS`.
     pub labels: BTreeMap<String, String>,
@@ -273,7 +273,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigBuilder<T> {
     }
 
     /// Sets the id under which this reader reports, and by which a rollout to a percentage selects it. It should stay
-    /// the same across restarts. The default is `FOLKMOOT_READER_ID`, or else the host name.
+    /// the same across restarts. The default is the client's [instance id](crate::Client::instance_id).
     pub fn id(mut self, id: impl Into<String>) -> Self {
         self.options.id = Some(id.into());
         self
@@ -432,6 +432,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigBuilder<T> {
             );
         }
         let reports = restart.is_some() || (has_releases && !self.is_passive);
+        let id = id.unwrap_or_else(|| self.client.instance_id());
         let identity = if reports { Some(Identity::new(id, labels)?) } else { None };
 
         Ok(ConfigTask {

@@ -14,7 +14,6 @@ use super::status::Statuses;
 use super::task::ConfigTask;
 use crate::backoff::Backoff;
 use crate::client::Client;
-use crate::environment;
 use crate::error::{ErrorKind, Result};
 use crate::kv::Put;
 use crate::outage::is_outage;
@@ -328,7 +327,7 @@ impl Reporter {
         let has_accepted = progress.outcome == Some(Outcome::Accepted);
         Report {
             identity: self.identity.clone(),
-            process: environment::process(),
+            process: self.client.process(),
             release: progress.releases.get(index).copied().unwrap_or(0),
             revision: if has_responded { progress.revisions[index] } else { 0 },
             rejection: progress

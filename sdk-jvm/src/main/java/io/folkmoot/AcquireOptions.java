@@ -11,7 +11,7 @@ public final class AcquireOptions {
     /** Creates the defaults. */
     public AcquireOptions() {}
 
-    /** Sets the label of a lock's owner, or the value that a leader publishes; {@code host:pid} by default. */
+    /** Sets the label of a lock's owner, or the value that a leader publishes; {@code instance:pid} by default. */
     public AcquireOptions value(String value) {
         this.value = value;
         return this;

@@ -51,6 +51,11 @@ public final class Client implements AutoCloseable {
         return new Client(Calls.get(() -> handle.namespace(Bytes.of(prefix).array)));
     }
 
+    /** Returns the name of this application in all recipes. */
+    public String instanceId() {
+        return handle.instanceId();
+    }
+
     /** Returns the id of the cluster, or 0 before a member has responded. */
     public long clusterId() {
         return Records.clusterId(handle);

@@ -16,6 +16,7 @@ public final class ClientBuilder {
     private byte[] namespace = {};
     private Duration connectTimeout, requestTimeout, autoSync;
     private io.folkmoot.internal.records.BindLeases bindLeases;
+    private String instanceId;
 
     ClientBuilder() {}
 
@@ -74,6 +75,15 @@ public final class ClientBuilder {
     }
 
     /**
+     * Names this application in all recipes. The default is {@code FOLKMOOT_INSTANCE_ID}, or else an id generated from
+     * the pod or host name.
+     */
+    public ClientBuilder instanceId(String id) {
+        instanceId = id;
+        return this;
+    }
+
+    /**
      * Creates the client without contacting the store.
      *
      * @throws IllegalStateException if the native library is missing, or is for another platform or version
@@ -82,7 +92,7 @@ public final class ClientBuilder {
         Calls.open();
         var options = new ConnectOptions(
                 endpoints, user, password, passwordCommand, tls, namespace, connectTimeout, requestTimeout, autoSync,
-                bindLeases);
+                bindLeases, instanceId, /* programArguments= */ null);
         return new Client(Calls.get(() -> new NativeClient(options)));
     }
 

@@ -105,7 +105,7 @@ public final class ConfigBuilder<T> {
         return this;
     }
 
-    /** Sets the id in reports and in rollouts to a percentage; the host name by default. */
+    /** Sets the id in reports and in rollouts to a percentage; the instance id by default. */
     public ConfigBuilder<T> id(@Nullable String id) {
         this.id = id;
         return this;

@@ -6,7 +6,7 @@ import java.util.Map;
  * The report of a reader.
  *
  * @param user The user that the store has authenticated; empty without a login, and on etcd.
- * @param process Host name and process id, as {@code host:pid}.
+ * @param process Instance id and process id, as {@code instance:pid}.
  * @param release The release that it runs; 0 for none.
  * @param state Its response to the newest configuration.
  * @param reason Reason for a rejection; else empty.

@@ -76,6 +76,7 @@ public class Client(public val java: io.folkmoot.Client) : AutoCloseable {
          * @param lazy whether to return without waiting for a member to respond
          * @param bindLeases the leases that end about a second after this process dies; by default those of registrations
          * @param passwordCommand shell command that prints the password of [user]; each login runs it again
+         * @param instanceId names this application in all recipes; by default `FOLKMOOT_INSTANCE_ID`, or generated
          */
         public suspend fun connect(
             endpoints: List<String>? = null,
@@ -89,6 +90,7 @@ public class Client(public val java: io.folkmoot.Client) : AutoCloseable {
             lazy: Boolean = false,
             bindLeases: BindLeases? = null,
             passwordCommand: String? = null,
+            instanceId: String? = null,
         ): Client {
             val builder = io.folkmoot.Client.builder().auth(user, password).namespace(namespace)
                 .connectTimeout(connectTimeout?.toJavaDuration())
@@ -97,10 +99,14 @@ public class Client(public val java: io.folkmoot.Client) : AutoCloseable {
             endpoints?.let(builder::endpoints)
             tls?.let(builder::tls)
             bindLeases?.let(builder::bindLeases)
+            instanceId?.let(builder::instanceId)
             passwordCommand?.let { builder.authCommand(user, it) }
             return Client(if (lazy) builder.connectLazy() else builder.connectAsync().await { it.close() })
         }
     }
+
+    /** The name of this application in all recipes. */
+    public val instanceId: String get() = java.instanceId()
 
     /** The id of the cluster, or 0 before a member has responded. */
     public val clusterId: Long get() = java.clusterId()

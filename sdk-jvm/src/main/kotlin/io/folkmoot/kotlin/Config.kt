@@ -150,7 +150,7 @@ public class Config internal constructor(private val java: io.folkmoot.Config) {
      * @param cacheDir folder for the last valid configuration, so that the program can start without the store
      * @param initialTimeout how long to wait for the store before falling back to the cache
      * @param debounce changes are batched until none has arrived for this long
-     * @param id id in reports and in rollouts to a percentage; the host name by default
+     * @param id id in reports and in rollouts to a percentage; the instance id by default
      * @param labels labels by which a rollout can select this reader
      * @param profiles select the documents of YAML and properties items, as in Spring
      * @param ageKeyFile file with the private keys that decrypt secrets; `FOLKMOOT_AGE_KEY_FILE` by default
