@@ -8,7 +8,7 @@ use std::hash::{DefaultHasher, Hash, Hasher as _};
 
 use bytes::Bytes;
 use folkmoot_client::recipes::config::{
-    Config, ItemChange, Lookup, NameKind, Publish, ReaderState, Release, ReleaseKind, Secrets,
+    Config, ItemChange, Lookup, NameKind, Publish, ReaderCounts, Release, ReleaseKind, Secrets,
 };
 use folkmoot_client::{Client, ErrorKind};
 use serde::Deserialize;
@@ -84,11 +84,10 @@ async fn summary(config: Config) -> folkmoot_client::Result<Value> {
     });
     let rollout = rollout_in_progress(&releases).map(|release| short(release.target.as_bytes()));
 
-    let readers = config.readers().await?;
-    let count = |state| readers.iter().filter(|reader| reader.state == state).count();
+    let readers = ReaderCounts::of(&config.readers().await?);
     Ok(json!({
-        "release": release, "rollout": rollout, "readers": readers.len(),
-        "lagging": count(ReaderState::Lagging), "rejecting": count(ReaderState::Rejected),
+        "release": release, "rollout": rollout, "readers": readers.total,
+        "lagging": readers.lagging, "rejecting": readers.rejected,
     }))
 }
 

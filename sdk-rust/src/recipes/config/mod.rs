@@ -46,6 +46,8 @@ pub use publishing::responses::WaitProgress;
 pub use publishing::wait::Wait;
 pub use releases::history::Release;
 pub use releases::ledger::ReleaseKind;
+#[doc(hidden)]
+pub use releases::readers::ReaderCounts;
 pub use releases::readers::{ReaderState, ReaderStatus};
 pub use rules::ReleaseState;
 #[doc(hidden)]

@@ -2,7 +2,7 @@
 
 use clap::Subcommand;
 use folkmoot_client::Client;
-use folkmoot_client::recipes::config::{ReaderState, ReaderStatus, Release};
+use folkmoot_client::recipes::config::{ReaderCounts, ReaderStatus, Release};
 use serde_json::json;
 
 use super::note_missing;
@@ -80,15 +80,15 @@ async fn namespaces(context: &Context, store: &Client) -> Result<()> {
             readers => readers?,
         };
 
-        let current = readers.iter().filter(|reader| reader.state == ReaderState::Current).count();
+        let ReaderCounts { total, current, .. } = ReaderCounts::of(&readers);
         documents.push(json!({
             "name": name,
             "release": releases.first(),
-            "readers": readers.len(),
+            "readers": total,
             "current": current,
         }));
         let [number, time, author, kind, ..] = releases.first().map(release_row).unwrap_or_default();
-        rows.push([name, number, time, author, kind, format!("{current}/{}", readers.len())]);
+        rows.push([name, number, time, author, kind, format!("{current}/{total}")]);
     }
 
     if rows.is_empty() {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::{ArgGroup, Args};
 use folkmoot_client::ErrorKind;
-use folkmoot_client::recipes::config::{Config, ReaderState, ReaderStatus, WaitProgress};
+use folkmoot_client::recipes::config::{Config, ReaderCounts, ReaderState, ReaderStatus, WaitProgress};
 
 use crate::failure::Result;
 use crate::output::note;
@@ -29,7 +29,7 @@ pub(super) struct WaitArgs {
     /// Let the wait succeed without a reader, as in a first deployment
     #[arg(long, requires = "waits")]
     allow_no_readers: bool,
-    /// Number of readers that must confirm at least [default: 1]
+    /// Number of readers that must confirm; workers with one id count once [default: 1]
     #[arg(long, value_name = "N", requires = "waits", conflicts_with = "allow_no_readers")]
     min_readers: Option<usize>,
 }
@@ -99,7 +99,8 @@ fn note_confirmations(readers: &[ReaderStatus]) {
     let gone: Vec<_> =
         readers.iter().filter(|reader| reader.state == ReaderState::Gone).map(|reader| &reader.id).collect();
 
-    match readers.len() - gone.len() {
+    let running = readers.iter().filter(|reader| reader.state != ReaderState::Gone);
+    match ReaderCounts::of(running).total {
         0 => note("no reader runs it yet"),
         count => note(&format!("all readers run it; count={count}")),
     }

@@ -111,9 +111,12 @@ impl Config {
         if !force {
             let readers = self.readers().await?;
             if !readers.is_empty() {
-                let ids: Vec<_> = readers.iter().take(NAMES_MAX).map(|reader| &reader.id).collect();
+                let mut ids: Vec<_> = readers.iter().map(|reader| &reader.id).collect();
+                ids.dedup();
+                let count = ids.len();
+                ids.truncate(NAMES_MAX);
                 let text = "namespace has readers, stop them or force the deletion";
-                return Err(self.refusal(&format!("{text} count={} readers={ids:?}", readers.len())));
+                return Err(self.refusal(&format!("{text} count={count} readers={ids:?}")));
             }
             txn = txn.when(unchanged(reports));
         }

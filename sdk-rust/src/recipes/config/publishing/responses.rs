@@ -5,10 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use crate::kv::KeyValue;
-use crate::recipes::config::releases::readers::{NAMES_MAX, ReaderState, ReaderStatus, sorted};
+use crate::recipes::config::releases::readers::{NAMES_MAX, ReaderCounts, ReaderState, ReaderStatus, sorted};
 use crate::recipes::config::releases::report::CheckKind;
 
 /// The number of readers in each state, during a [`Wait`](crate::recipes::config::Wait).
+///
+/// Workers that share an id count once, and are current only if all of them are.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct WaitProgress {
     /// Readers that run the release.
@@ -128,17 +130,18 @@ impl Responses {
     }
 
     pub fn progress(&self) -> WaitProgress {
-        let mut progress = WaitProgress::default();
+        let mut states = Vec::new();
         for (response, state) in self.counted() {
-            match (state, response.has_ended) {
-                (ReaderState::Rejected, _) => progress.rejected += 1,
-                (ReaderState::Lagging, true) => progress.missing += 1,
-                (ReaderState::Lagging, false) => progress.lagging += 1,
-                (ReaderState::Current, false) => progress.current += 1,
-                (ReaderState::Current, true) | (ReaderState::Gone, _) => {}
-            }
+            let state = match (state, response.has_ended) {
+                (ReaderState::Current, true) => continue,
+                (ReaderState::Lagging, true) => ReaderState::Gone,
+                _ => state,
+            };
+            states.push((&response.reader.id, state));
         }
-        progress
+
+        let ReaderCounts { current, lagging, rejected, gone, .. } = ReaderCounts::of_states(&states);
+        WaitProgress { current, lagging, rejected, missing: gone }
     }
 
     /// Returns the counted readers, ordered by id.
@@ -160,8 +163,9 @@ pub(super) fn names(readers: &[ReaderStatus]) -> Vec<String> {
         [("rejected", ReaderState::Rejected), ("lagging", ReaderState::Lagging), ("gone", ReaderState::Gone)];
     let mut lists = Vec::new();
     for (name, state) in states {
-        let ids: Vec<_> =
+        let mut ids: Vec<_> =
             readers.iter().filter(|reader| reader.state == state).map(|reader| &reader.id).collect();
+        ids.dedup();
         if ids.is_empty() {
             continue;
         }
@@ -278,6 +282,13 @@ mod tests {
             prop_assert_eq!(responses.progress().is_success(0), all_confirmed);
             prop_assert_eq!(responses.progress().is_success(1), all_confirmed && !processes.is_empty());
             prop_assert_eq!(responses.readers().len(), processes.len());
+
+            let has_confirmed = |id: &str| {
+                let mut workers = processes.iter().filter(|(own_id, ..)| own_id == id).peekable();
+                workers.peek().is_some() && workers.all(|(_, _, outcome)| *outcome == ReaderState::Current)
+            };
+            let instances = ["a", "b"].into_iter().filter(|id| has_confirmed(id)).count();
+            prop_assert_eq!(responses.progress().current, instances);
         }
     }
 }

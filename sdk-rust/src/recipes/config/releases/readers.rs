@@ -1,6 +1,6 @@
 //! Lists the readers of a namespace.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde::Serialize;
@@ -40,7 +40,7 @@ pub struct ReaderStatus {
     pub id: String,
     /// The user that the store has authenticated; empty without a login, and on etcd.
     pub user: String,
-    /// Host name and process id, as `host:pid`.
+    /// Instance id and process id, as `instance:pid`.
     pub process: String,
     /// See [`ConfigBuilder::label`](crate::recipes::config::ConfigBuilder::label).
     pub labels: BTreeMap<String, String>,
@@ -50,6 +50,45 @@ pub struct ReaderStatus {
     pub state: ReaderState,
     /// Reason for a rejection; else empty.
     pub reason: String,
+}
+
+/// Numbers of instances. The workers of a server each have a report, but they share an id and count once (CF-20).
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ReaderCounts {
+    /// All instances.
+    pub total: usize,
+    /// Those whose workers are all current.
+    pub current: usize,
+    /// Those with a worker that lags.
+    pub lagging: usize,
+    /// Those with a worker that has rejected the configuration.
+    pub rejected: usize,
+    /// Those with a worker that is gone.
+    pub gone: usize,
+}
+
+impl ReaderCounts {
+    /// Counts the instances of these readers.
+    pub fn of<'a>(readers: impl IntoIterator<Item = &'a ReaderStatus>) -> Self {
+        Self::of_states(&Vec::from_iter(readers.into_iter().map(|reader| (&reader.id, reader.state))))
+    }
+
+    pub(crate) fn of_states<Id: Ord>(reports: &[(Id, ReaderState)]) -> Self {
+        let count = |matches: fn(ReaderState) -> bool| {
+            let ids = reports.iter().filter(|(_, state)| matches(*state)).map(|(id, _)| id);
+            BTreeSet::from_iter(ids).len()
+        };
+
+        let total = count(|_| true);
+        Self {
+            total,
+            current: total - count(|state| state != ReaderState::Current),
+            lagging: count(|state| state == ReaderState::Lagging),
+            rejected: count(|state| state == ReaderState::Rejected),
+            gone: count(|state| state == ReaderState::Gone),
+        }
+    }
 }
 
 /// Returns a report, and its response to the configuration at `revision`; `None` if it does not count.

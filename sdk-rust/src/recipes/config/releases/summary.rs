@@ -1,7 +1,7 @@
 //! The summary of a namespace and its readers, for the list of problems. It contains no value of an item.
 
 use super::ledger::{self, Head, Record, Rollout};
-use super::readers::{ReaderState, counting_report};
+use super::readers::{ReaderCounts, ReaderState, counting_report};
 use super::report::{CheckKind, Phase, REPORT_BYTES_MAX, Report};
 use super::states::Track;
 use crate::error::Result;
@@ -36,7 +36,7 @@ pub struct ConfigState {
     pub newest: Option<KeyAt>,
     /// The last change of the head, while a rollout runs.
     pub rollout_changed: Option<KeyAt>,
-    /// Number of the readers that report.
+    /// Number of the readers that report. Workers that share an id count once.
     pub readers: usize,
     /// Those of them that have rejected the newest configuration.
     pub rejecting: usize,
@@ -157,17 +157,20 @@ impl ConfigState {
         let Some(&last_report) = reports.last() else { return };
 
         let mut has_own_rejection = false;
+        let mut states = Vec::new();
         for kv in reports {
             if kv.value.len() > REPORT_BYTES_MAX || ledger::decode::<Report>(kv).is_err() {
                 self.damage.get_or_insert_with(|| KeyAt::modified(kv));
                 continue;
             }
             let Some((report, state)) = counting_report(kv, self.revision()) else { continue };
-            self.readers += 1;
+            // The reader may have rejected only the release of another namespace.
+            let is_excused = state == ReaderState::Rejected && !self.is_blamed(&report);
+            let state = if is_excused { ReaderState::Current } else { state };
+            states.push((report.identity.id.clone(), state));
 
             match state {
-                ReaderState::Rejected if self.is_blamed(&report) => {
-                    self.rejecting += 1;
+                ReaderState::Rejected => {
                     // A stopped reader only repeats the rejection of another one.
                     let is_own = report.phase != Phase::Stopped;
                     if self.rejection.is_none() || (is_own && !has_own_rejection) {
@@ -181,15 +184,18 @@ impl ConfigState {
                     self.add_lagging(last_report, &report)
                 }
                 ReaderState::Lagging => self.add_lagging(kv, &report),
-                // The reader is current, or has rejected only the release of another namespace.
                 _ => self.is_accepted |= self.receives_newest(namespace, &report),
             }
         }
+
+        let counts = ReaderCounts::of_states(&states);
+        self.readers = counts.total;
+        self.rejecting = counts.rejected;
+        self.lagging = counts.lagging;
     }
 
-    /// Counts a reader whose response is due since the later of `progress` and the newest configuration.
+    /// Notes a reader whose response is due since the later of `progress` and the newest configuration.
     fn add_lagging(&mut self, progress: &KeyValue, report: &Report) {
-        self.lagging += 1;
         let revision = progress.mod_revision.max(self.revision());
         if self.lag_start.as_ref().is_some_and(|start| start.revision <= revision) {
             return;
@@ -303,6 +309,15 @@ mod tests {
         let state = summary(&[(stopped, 11), (report("a", PUBLISHED, Some("no port")), 12)]);
         let failure = state.rejection.unwrap();
         assert_eq!((state.rejecting, failure.release, &*failure.reader), (2, 2, "a"));
+    }
+
+    #[test]
+    fn the_workers_of_a_server_count_once() {
+        let servers =
+            [report("a", PUBLISHED, Some("no")), report("b", 0, None), report("c", PUBLISHED, None)];
+        let workers: Vec<_> = servers.iter().chain(&servers).cloned().zip(PUBLISHED + 1..).collect();
+        let state = summary(&workers);
+        assert_eq!((state.readers, state.rejecting, state.lagging), (3, 1, 1));
     }
 
     #[test]

@@ -71,7 +71,7 @@ struct Peer {
     is_starting: bool,
 }
 
-fn instance_of(report: &Report) -> (&str, &str) {
+fn process_of(report: &Report) -> (&str, &str) {
     (&report.identity.id, &report.process)
 }
 
@@ -95,7 +95,7 @@ impl BatchQueue {
         }
 
         // A reader that reports again no longer counts as vanished.
-        self.peers.retain(|_, peer| !peer.has_vanished || instance_of(&peer.report) != instance_of(&report));
+        self.peers.retain(|_, peer| !peer.has_vanished || process_of(&peer.report) != process_of(&report));
 
         let has_exited = report.phase == Phase::Settled && report.revision == 0;
         if let Some(mut peer) =
@@ -133,7 +133,7 @@ impl BatchQueue {
         }
 
         let has_new_lease =
-            self.peers.values().any(|other| instance_of(&other.report) == instance_of(&peer.report));
+            self.peers.values().any(|other| process_of(&other.report) == process_of(&peer.report));
         let vanished = self.peers.values().filter(|peer| peer.has_vanished).count();
         if !has_new_lease && vanished < VANISHED_MAX {
             self.peers.insert(key.clone(), Peer { has_vanished: true, ..peer });
@@ -163,8 +163,8 @@ impl BatchQueue {
     fn restarting_readers(&self) -> usize {
         let takers = self.peers.values().filter(|peer| peer.report.restart.is_some() && !peer.has_vanished);
         // After an outage, a reader can have two reports for a while.
-        let instances: BTreeSet<_> = takers.map(|peer| instance_of(&peer.report)).collect();
-        instances.len()
+        let processes: BTreeSet<_> = takers.map(|peer| process_of(&peer.report)).collect();
+        processes.len()
     }
 
     /// Gives a deadline to each new process that has none.
