@@ -2,7 +2,7 @@
 //!
 //! Jobs, shards and consumers share one loop in each language: [`Claims::claim`], the work, [`Held::work_ended`] and
 //! [`Held::finish`]. To stop, it calls [`Claims::drain`], cancels the remaining work, waits for it, and calls
-//! [`Claims::leave`].
+//! [`Claims::leave`]. It should leave its last claim pending meanwhile, because that may still return a tick.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -188,11 +188,20 @@ impl Claims {
         let Membership { source, is_stopping } = self.0.get()?;
         let mut is_stopping = is_stopping.subscribe();
         ffi_future(async {
+            let closed = || BridgeError::closed("the recipe");
+            if *is_stopping.borrow() {
+                return Err(closed());
+            }
+
+            // The lock is held to the end, so that a drain also waits for the work of a claim in flight.
+            let mut source = source.lock().await;
             tokio::select! {
                 biased;
-                _ = is_stopping.wait_for(|is_stopping| *is_stopping) => Err(BridgeError::closed("the recipe")),
-                held = async { source.lock().await.claim().await } => held,
+                _ = is_stopping.wait_for(|is_stopping| *is_stopping) => {}
+                held = source.claim() => return held,
             }
+            let Source::Work(claims) = &mut *source else { return Err(closed()) };
+            claims.claim_in_flight().await.map(Held::from).ok_or_else(closed)
         })
         .await
     }

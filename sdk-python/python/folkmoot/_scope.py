@@ -335,23 +335,30 @@ async def for_each_claim(
             with suppress(FolkmootError):
                 await settle(claim.release())
 
-    async def stop() -> None:
-        stopping.set_result(None)
-        shutdown.close()
-        try:
-            # This passes a further cancellation on to the tasks, and still waits for them.
-            await asyncio.gather(*tasks, return_exceptions=True)
-        finally:
-            # After an error, the keys expire with their lease.
-            with suppress(FolkmootError):
-                await settle(claims.leave())
-
-    try:
+    async def claim_all() -> NoReturn:
         while True:
             # In a task of its own, the work cannot swallow the cancellation of this loop.
             task = asyncio.create_task(serve(await settle(claims.claim())))
             tasks.add(task)
             task.add_done_callback(tasks.discard)
+
+    async def stop() -> None:
+        stopping.set_result(None)
+        shutdown.close()
+        claiming.cancel()
+        try:
+            # This passes a further cancellation on to the tasks, and still waits for them.
+            await asyncio.gather(claiming, *tasks, return_exceptions=True)
+        finally:
+            # After an error, the keys expire with their lease.
+            with suppress(FolkmootError):
+                await settle(claims.leave())
+
+    # The drain ends this task. Cancelling it earlier would lose a tick whose claim is in flight (J-11).
+    claiming = asyncio.create_task(claim_all())
+    try:
+        await asyncio.wait([claiming])
+        claiming.result()
     finally:
         with listed_in(stops):
             try:

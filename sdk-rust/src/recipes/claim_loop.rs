@@ -1,7 +1,8 @@
 //! The loop of jobs, shards and consumers. It decides when work starts, and how long a stop waits for it.
 //!
 //! A language starts the work of each [`Claims::claim`], cancels it when the claim reports a loss, and passes its end to
-//! [`Claim::finish`]. To stop, it calls [`Claims::drain`], cancels the remaining work, and calls [`Claims::leave`].
+//! [`Claim::finish`]. To stop, it starts the work of [`Claims::claim_in_flight`], calls [`Claims::drain`], cancels the
+//! remaining work, and calls [`Claims::leave`].
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -24,6 +25,9 @@ use crate::error::Result;
 use crate::outage::Acceptance;
 use crate::runtime;
 use crate::trace;
+
+/// Longest time for which a stop waits for the outcome of a claim.
+const IN_FLIGHT_WAIT: Duration = Duration::from_secs(2);
 
 /// The work that runs in this process, by the index of its claim. Ticks and messages have the index 0.
 #[derive(Debug, Default)]
@@ -103,6 +107,28 @@ impl Claims {
         Ok(claim)
     }
 
+    /// Returns the tick that a dropped [`Claims::claim`] was about to win, if there is a grace in which to run it.
+    ///
+    /// The store counts a tick as started once it is claimed, so no other replica would run it (J-11).
+    pub async fn claim_in_flight(&mut self) -> Option<Claim> {
+        let Source::Group(membership) = &self.source else { return None };
+        let mut is_claiming = membership.watch_claiming()?;
+        if self.grace.is_zero() {
+            return None;
+        }
+
+        let handle = self.client.connections().ok()?.handle.clone();
+        let outcome = async {
+            tokio::select! {
+                biased;
+                _ = is_claiming.wait_for(|is_claiming| !is_claiming) => None,
+                claim = self.claim() => claim.ok(),
+                () = tokio::time::sleep(IN_FLIGHT_WAIT) => None,
+            }
+        };
+        runtime::within(&handle, outcome).await
+    }
+
     /// Waits until all work has ended, or the grace has passed. The caller then cancels the work that still runs.
     pub async fn drain(&self) {
         // A closed client has lost all claims, so there is nothing to wait for.
@@ -143,6 +169,10 @@ impl Claims {
             running.push(claim.run(work));
         };
 
+        if let Some(claim) = self.claim_in_flight().await {
+            let work = work(&claim);
+            running.push(claim.run(work));
+        }
         tokio::select! {
             biased;
             never = drive(&mut running) => match never {},

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt as _;
+use tokio::sync::watch;
 
 use super::catalog::{self, RecipeKind};
 use super::claim::Claim;
@@ -196,6 +197,14 @@ impl Membership {
             }
         };
         session.unless_lost(claim).await
+    }
+
+    /// Follows whether a job has a claim in flight. Returns `None` for shards, where an unused claim costs nothing.
+    pub fn watch_claiming(&self) -> Option<watch::Receiver<bool>> {
+        match &self.recipe {
+            Recipe::Job(job) => Some(job.is_claiming.subscribe()),
+            Recipe::Shards(_) => None,
+        }
     }
 
     /// Forgets the membership. Its session ends with the last claim.

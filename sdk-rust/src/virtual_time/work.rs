@@ -1,7 +1,8 @@
 //! Work that fails, hangs or is stopped: in leaders, jobs, shards and queues.
 
 use std::cell::{Cell, RefCell};
-use std::future::pending;
+use std::future::{pending, poll_fn};
+use std::task::Poll;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
@@ -119,6 +120,35 @@ fn j_11_a_stop_waits_for_the_running_tick_but_only_for_the_grace() {
             assert_eq!(start.elapsed().as_secs(), stops_after);
             assert_eq!(client.last_run("j").await.unwrap().unwrap().state, state);
         });
+    }
+}
+
+#[test]
+fn j_11_a_tick_that_is_claimed_at_the_moment_of_the_stop_still_runs() {
+    // Stops the replica at each of its steps, from just before the tick until the work has begun.
+    for steps in 0.. {
+        let was_running = run(REQUEST_TIMEOUT, async |client| {
+            let runs = Cell::new(0);
+            let work = async |_| -> Outcome {
+                runs.set(runs.get() + 1);
+                Ok(())
+            };
+            let stop = async {
+                sleep(SECOND * 19 / 2).await;
+                let mut remaining = 0..steps;
+                poll_fn(|_| remaining.next().map_or(Poll::Ready(()), |_| Poll::Pending)).await;
+                runs.get() > 0
+            };
+            let options = JobOptions { grace: Some(5 * SECOND), ..JobOptions::default() };
+            let was_running = client.every_until("j", "10s", options, stop, &work).await.unwrap();
+
+            let recorded = client.last_run("j").await.unwrap().map(|run| run.state);
+            assert_eq!(recorded, (runs.get() == 1).then_some(RunState::Succeeded), "steps={steps}");
+            was_running
+        });
+        if was_running {
+            break;
+        }
     }
 }
 

@@ -107,11 +107,12 @@ impl EveryArgs {
         let mut stop_command = StopRequests::listen_to_all()?;
         let mut stop_job = StopRequests::listen_to_all()?;
         loop {
-            let claim = tokio::select! {
+            let (claim, is_last) = tokio::select! {
                 biased;
-                () = stop_job.next() => return Ok(()),
-                claim = claims.claim() => claim?,
+                () = stop_job.next() => (claims.claim_in_flight().await, true),
+                claim = claims.claim() => (Some(claim?), false),
             };
+            let Some(claim) = claim else { return Ok(()) };
 
             let mut was_cut_off = false;
             // After a signal, the command may continue until the grace has passed or a second signal arrives.
@@ -125,8 +126,9 @@ impl EveryArgs {
             };
             let failure = self.run_command(context, &claim, stop).await.err();
 
-            let is_stopped =
-                stop_job.next().now_or_never().is_some() || failure.as_ref().is_some_and(child::is_ctrl_c);
+            let is_stopped = is_last
+                || stop_job.next().now_or_never().is_some()
+                || failure.as_ref().is_some_and(child::is_ctrl_c);
             // A service manager may send its signal to the command too, which then fails.
             let failed_by_stop = is_stopped && failure.as_ref().is_some_and(child::is_signalled);
             let has_expired = failure == Some(child::expired());

@@ -14,6 +14,8 @@ use std::convert::Infallible;
 use std::fmt::Display;
 use std::time::Duration;
 
+use tokio::sync::watch;
+
 pub use self::operator::JobStatus;
 use self::record::{JobKeys, Record};
 pub use self::record::{JobRun, RunState};
@@ -108,6 +110,8 @@ pub(super) struct Job {
     record_created: i64,
     /// The last claim that was returned.
     delivered: ClaimId,
+    /// Whether a claim was sent whose outcome the view has not shown yet.
+    pub is_claiming: watch::Sender<bool>,
     /// The reason for which this replica runs nothing. It is logged once.
     warning: Option<String>,
 }
@@ -150,6 +154,7 @@ impl Job {
             since: now_ms(),
             record_created: 0,
             delivered: ClaimId::default(),
+            is_claiming: watch::Sender::new(false),
             warning: None,
         }
     }
@@ -249,6 +254,7 @@ impl Job {
             if let Some(runner) = runner
                 && let Some(claim) = self.deliver(group, runner, last.clone())?
             {
+                self.is_claiming.send_replace(false);
                 return Ok(claim);
             }
 
@@ -264,6 +270,7 @@ impl Job {
                 let is_due = next.due_ms <= now;
                 if is_due && is_store_up {
                     let txn = self.claim_txn(group, stored.mod_revision, last, next, now);
+                    self.is_claiming.send_replace(true);
                     group.try_claim(txn).await?;
                     continue;
                 }
@@ -277,6 +284,7 @@ impl Job {
                 wake = wake.min(next.due_ms);
             }
 
+            self.is_claiming.send_replace(false);
             let pause = Duration::from_millis(wake.abs_diff(now));
             group.view.next_within(pause).await?;
         }
