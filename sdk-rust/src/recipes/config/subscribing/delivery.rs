@@ -116,7 +116,8 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
     ) -> Result<(Follower<T>, oneshot::Receiver<()>)> {
         let Start { feed, reporter, received, first } = start;
         let First { candidate: first, is_routine, earlier } = first;
-        let handle = task.client.connections()?.handle.clone();
+        let connections = task.client.connections()?;
+        let handle = connections.handle.clone();
         let is_stale = received.is_none();
         let (state, states) =
             watch::channel(State { loaded: first.loaded.clone(), returns: 0, rejected: None, is_stale });
@@ -128,10 +129,12 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
         let (started, reported) = oneshot::channel();
         // Without a reporter, `grants` stays closed: its sender is dropped at once.
         let mut grants = watch::Sender::default().subscribe();
+        let mut reporting = None;
         if let Some(reporter) = reporter {
             grants = reporter.grants();
             // A stale reader has nothing to report yet, so dropping `started` closes `reported` at once.
-            handle.spawn(reporter.run(progress.subscribe(), (!is_stale).then_some(started)));
+            let running = handle.spawn(reporter.run(progress.subscribe(), (!is_stale).then_some(started)));
+            reporting = Some((running, connections));
         }
 
         let is_checking = task.confirms_manually;
@@ -158,7 +161,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
         };
 
         let task = handle.spawn(delivery.run(feed, calls, grants)).abort_handle();
-        Ok((Follower { pid: runtime::pid(), states, task, progress, call }, reported))
+        Ok((Follower { pid: runtime::pid(), states, task, progress, reporting, call }, reported))
     }
 
     /// Handles the store's updates, the application's calls, and the reporter's grants, until the client or the

@@ -16,6 +16,7 @@ use crate::recipes::config::formats::tree::{self, Items};
 use crate::recipes::config::releases::report::Unused;
 use crate::recipes::wait_queue::WITHDRAWAL_MAX;
 use crate::runtime;
+use crate::transport::Connections;
 
 pub(super) struct Loaded<T> {
     pub value: Arc<T>,
@@ -53,6 +54,8 @@ pub(super) struct Follower<T> {
     pub task: tokio::task::AbortHandle,
     /// The reporter ends with its last sender.
     pub progress: watch::Sender<Progress>,
+    /// The reporter's task, and the connections that it needs to delete its report.
+    pub reporting: Option<(tokio::task::JoinHandle<()>, Arc<Connections>)>,
     pub call: mpsc::Sender<Call<T>>,
 }
 
@@ -60,7 +63,12 @@ impl<T> Drop for Follower<T> {
     fn drop(&mut self) {
         if self.pid == runtime::pid() {
             self.task.abort();
+            // If the client closed before the report is deleted, publishers would wait for this reader.
+            if let Some((reporter, connections)) = self.reporting.take() {
+                connections.spawn_cleanup(async move { drop(reporter.await) });
+            }
         } else {
+            std::mem::forget(self.reporting.take());
             // The last receiver would take a lock that a thread of the parent may have held during the fork.
             std::mem::forget((self.states.clone(), self.progress.clone(), self.call.clone()));
         }
