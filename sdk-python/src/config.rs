@@ -95,6 +95,19 @@ calls! { Config {
         start(py, async move { config.publish(items, options, kind, profile).await })
     }
 
+    fn read(
+        &self,
+        py: Python<'_>,
+        extends: Vec<String>,
+        profiles: Vec<String>,
+        cache_dir: Option<String>,
+    ) -> PyResult<Pending> {
+        let cache_dir = cache_dir.map(Into::into);
+        let options = bridge::ConfigOptions { extends, profiles, cache_dir, ..bridge::ConfigOptions::default() };
+        let config = self.0.clone();
+        start(py, async move { config.read(options).await })
+    }
+
     fn open(
         &self,
         py: Python<'_>,

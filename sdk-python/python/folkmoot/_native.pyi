@@ -376,6 +376,7 @@ class Config:
         kind: str | None,
         profile: str | None,
     ) -> Pending[int]: ...
+    def read(self, extends: list[str], profiles: list[str], cache_dir: str | None) -> Pending[str]: ...
     def open(
         self,
         callbacks: tuple[Callable[[Candidate], None], Callable[[Candidate], None] | None],

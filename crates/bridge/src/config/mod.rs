@@ -408,6 +408,16 @@ impl Config {
         ffi_future(async { Ok(wait.finish().await?) }).await
     }
 
+    /// Reads the configuration once, as the text of a JSON object. It reports nothing, so it confirms no release.
+    pub async fn read(&self, options: recipe::ConfigOptions) -> Result<String, BridgeError> {
+        let config = self.sdk()?;
+        ffi_future(async {
+            let watch = config.typed::<Document>().options(options).once().open().await?;
+            Ok(ConfigDocument::from(&*watch.current()).json.to_string())
+        })
+        .await
+    }
+
     /// Reads the configuration, and starts to follow it. Without a check, every configuration that can be parsed is
     /// accepted. Fails if neither the store, the cache nor another reader has a valid one.
     ///
