@@ -23,7 +23,7 @@ from folkmoot import (
 )
 from folkmoot.sync import Client as SyncClient
 
-from .conftest import eventually, eventually_sync
+from .conftest import PATIENCE, eventually, eventually_sync
 from .testd import Store
 
 
@@ -306,6 +306,7 @@ async def test_m_4_a_wait_that_is_cancelled_just_before_the_close_leaves_no_key(
 
 
 @pytest.mark.slow
+@pytest.mark.tier2
 async def test_e_9_e_10_a_blocked_loop_deposes_only_a_leader_with_a_check(own_server: Store) -> None:
     terms: asyncio.Queue[folkmoot.Leadership] = asyncio.Queue()
 
@@ -342,3 +343,28 @@ async def test_e_9_e_10_a_blocked_loop_deposes_only_a_leader_with_a_check(own_se
         for leader in leaders:
             leader.cancel()
         await asyncio.wait(leaders)
+
+
+@pytest.mark.slow
+@pytest.mark.tier2
+def test_e_9_a_thread_that_fails_its_check_resigns_and_leads_again_once_it_passes(own_server: Store) -> None:
+    losses: list[folkmoot.FolkmootError | None] = []
+    tokens: list[int] = []
+
+    def check() -> tuple[bool, str]:
+        return bool(losses), "no progress"
+
+    def work(leadership: folkmoot.sync.Leadership) -> None:
+        tokens.append(leadership.token.revision)
+        if not losses:
+            losses.append(leadership.lost(timeout=PATIENCE))
+            leadership.check()
+
+    with SyncClient(own_server.endpoint) as client:
+        client.lead("checked", work, health=check)
+
+    [loss] = losses
+    assert isinstance(loss, SessionLost)
+    assert "no progress" in str(loss)
+    first, second = tokens
+    assert second > first
