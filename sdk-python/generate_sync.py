@@ -1,7 +1,7 @@
 """Generates the blocking client from the asyncio client: ``generate_sync.py [--check]``. Needs ruff.
 
-The modules ``_call``, ``_scope`` and ``_stream`` are written by hand for both, with the same names. A method
-below the comment ``# asyncio only`` is left out.
+The modules in ``BY_HAND`` are written by hand for both, with the same names. A method below the comment
+``# asyncio only`` is left out.
 """
 
 import re
@@ -10,8 +10,8 @@ import sys
 from pathlib import Path
 
 PACKAGE = Path(__file__).parent / "python/folkmoot"
-GENERATED = ("_client", "_config", "_recipes", "_registry", "_session", "_txn")
-BY_HAND = ("_call", "_scope", "_stream")
+GENERATED = ("_client", "_config", "_lifecycle", "_recipes", "_registry", "_session", "_txn")
+BY_HAND = ("_call", "_scope", "_stream", "_task")
 RULES = (
     (r"    # asyncio only\n.*\n(?:(?:     .*|    \).*|)\n)*", ""),
     (rf"from \.(?!(?:{'|'.join(GENERATED + BY_HAND)}) )", "from .."),

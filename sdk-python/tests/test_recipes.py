@@ -209,7 +209,7 @@ def test_e_8_the_error_that_ends_a_leader_is_logged_with_its_stack(
 
     with pytest.raises(KeyError):
         sync_client.lead("e", faulty_work)
-    eventually_sync("the log", lambda: "campaigns no more" in caplog.text and "in faulty_work" in caplog.text)
+    eventually_sync("the log", lambda: "has resigned" in caplog.text and "in faulty_work" in caplog.text)
 
 
 async def test_j_11_a_cancelled_job_lets_its_tick_finish_within_the_grace(client: Client) -> None:
@@ -270,7 +270,7 @@ async def test_e_8_a_leader_that_awaits_a_cancelled_task_does_not_end_in_silence
         raise asyncio.CancelledError
 
     await asyncio.wait([asyncio.create_task(client.lead("e", work))], timeout=PATIENCE)
-    await asyncio.to_thread(eventually_sync, "the log", lambda: "campaigns no more" in caplog.text)
+    await asyncio.to_thread(eventually_sync, "the log", lambda: "has resigned" in caplog.text)
 
 
 @pytest.mark.parametrize("with_recipe", [False, True])

@@ -44,6 +44,7 @@ from ._errors import (
     WatchError,
     WouldBlock,
 )
+from ._lifecycle import Lifecycle
 from ._native import __version__
 from ._ops import Compare, Keys, Op
 from ._recipes import Message, Partition, Stm, Tick, View
@@ -172,6 +173,7 @@ __all__ = [
     "Lease",
     "LeaseNotFound",
     "LeaseTtl",
+    "Lifecycle",
     "LockError",
     "LockGuard",
     "LockStatus",

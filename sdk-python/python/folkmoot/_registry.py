@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
-from contextlib import AbstractAsyncContextManager, suppress
+from contextlib import suppress
 from types import TracebackType
 
 from . import _convert as conv
@@ -13,10 +13,8 @@ from ._balancer import Balancer, prober
 from ._call import Call, run, same
 from ._crash import crash_reason
 from ._errors import Closed
-from ._lifespan import lifespan
 from ._requests import attributes, health, outward_address, policy, register_call
 from ._scope import Acquire, Held, MaybeAwaitable, blocking, callback_loop
-from ._serving import Announcer
 from ._stream import Stream
 from ._types import Health, Instance, OnConflict, Policy, RegistrationEvent, ServiceEvent
 
@@ -169,60 +167,6 @@ class Registry:
             return Registration(await run(Call(pending, same)), grace)
 
         return Acquire(acquire)
-
-    # asyncio only
-    def lifespan(
-        self,
-        service: str,
-        *,
-        port: int,
-        host: str | None = None,
-        id: str | None = None,  # noqa: A002
-        ports: Mapping[str, int] | None = None,
-        weight: int = 100,
-        version: str = "",
-        zone: str = "",
-        attrs: Mapping[str, str] | None = None,
-        tags: Iterable[str] = (),
-        ttl: float | None = None,
-        on_conflict: OnConflict = "fail",
-        health: HealthCheck | None = None,
-        drain: float = 5.0,
-        local_port: int | None = None,
-    ) -> AbstractAsyncContextManager[Registration]:
-        """Register an instance in the lifespan of an ASGI server such as uvicorn.
-
-        The server opens its port after the lifespan has begun, and closes it before the lifespan ends. The
-        instance is therefore announced when the server takes connections. On SIGTERM, the instance is drained
-        first, and the server receives the signal ``drain`` seconds later. A second SIGTERM ends the wait. The
-        arguments are those of ``register``, except ``status``.
-
-        :param local_port: port on which the server listens, if callers reach it through another ``port``.
-        """
-        grace = enc.seconds(drain, "drain")
-        # The server may listen on a single address, and its public address may not be reachable from here.
-        hosts = ["127.0.0.1", "::1", outward_address(self._endpoints) if host is None else host]
-        listening = port if local_port is None else enc.u32(local_port, "local_port")
-        announcer = Announcer([(one, listening) for one in hosts], health)
-        registering = self.register(
-            service,
-            port=port,
-            host=host,
-            id=id,
-            ports=ports,
-            weight=weight,
-            status=Health.STARTING,
-            version=version,
-            zone=zone,
-            attrs=attrs,
-            tags=tags,
-            ttl=ttl,
-            on_conflict=on_conflict,
-            health=announcer.check(),
-            # Do not drain on exit: the port is already closed when the lifespan ends.
-            drain=0,
-        )
-        return lifespan(registering, announcer, grace)
 
     def matching(
         self,

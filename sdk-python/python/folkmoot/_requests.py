@@ -30,6 +30,7 @@ from ._types import (
     LeaseTtl,
     Member,
     MemberStatus,
+    MissedTicks,
     NameKind,
     OnConflict,
     Permission,
@@ -151,6 +152,28 @@ class ClientBase:
         added = enc.key(prefix, "prefix")
         options: Options = {**self._options, "namespace": self._options["namespace"] + added}
         return options, self._native.namespace(added)
+
+    def _job(
+        self,
+        name: object,
+        schedule: object,
+        time_zone: object,
+        missed: object,
+        repeat: object,
+        ttl: object,
+        time_limit: object,
+        grace: object,
+    ) -> native.Claims:
+        return self._native.job(
+            enc.text(name, "name"),
+            enc.text(schedule, "schedule"),
+            enc.optional_text(time_zone, "time_zone"),
+            enc.choice(missed, "missed", MissedTicks),
+            enc.flag(repeat, "repeat"),
+            enc.optional_seconds(ttl, "ttl", zero=False),
+            enc.optional_seconds(time_limit, "time_limit", zero=False),
+            enc.optional_seconds(grace, "grace"),
+        )
 
     def _verify(self) -> Call[None]:
         return Call(self._native.verify(), same)
@@ -288,7 +311,7 @@ class AuthBase:
         return Call(self._native.role_permissions(enc.text(role, "role")), conv.permissions)
 
 
-def outward_address(endpoints: list[str]) -> str:
+def outward_address(endpoints: list[str], wanted: int = socket.AF_UNSPEC) -> str:
     """Return the local address that this machine uses to reach the store. Sends nothing."""
     for endpoint in ",".join(endpoints).split(","):
         endpoint = endpoint.strip().removeprefix("dns:///")
@@ -296,7 +319,7 @@ def outward_address(endpoints: list[str]) -> str:
         if not parts.hostname:
             continue
         try:
-            found = socket.getaddrinfo(parts.hostname, parts.port or 2379, type=socket.SOCK_DGRAM)
+            found = socket.getaddrinfo(parts.hostname, parts.port or 2379, wanted, socket.SOCK_DGRAM)
         except OSError:
             continue
         for family, kind, protocol, _, address in found:

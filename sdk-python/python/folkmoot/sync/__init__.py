@@ -6,6 +6,7 @@ A blocking call lets other threads run, and Ctrl-C ends it.
 from .._balancer import Balancer, Pick
 from ._client import Auth, Client, Snapshot, Watch
 from ._config import Config, ConfigEvents, ConfigWatch, TypedConfig
+from ._lifecycle import Lifecycle
 from ._recipes import Message, Partition, Stm, Tick, View
 from ._registry import HealthCheck, Registration, RegistrationWatch, Registry, ServiceWatch
 from ._session import Election, Leadership, LeaderWatch, LockGuard, Mutex, Session, StateWatch
@@ -23,6 +24,7 @@ __all__ = [
     "HealthCheck",
     "LeaderWatch",
     "Leadership",
+    "Lifecycle",
     "LockGuard",
     "Message",
     "Mutex",

@@ -411,16 +411,7 @@ class Client(ClientBase):
             interrupted. With a grace, blocking work runs in a thread of its own.
         """
         enc.function(work, "work")
-        claims = self._native.job(
-            enc.text(name, "name"),
-            enc.text(schedule, "schedule"),
-            enc.optional_text(time_zone, "time_zone"),
-            enc.choice(missed, "missed", MissedTicks),
-            enc.flag(repeat, "repeat"),
-            enc.optional_seconds(ttl, "ttl", zero=False),
-            enc.optional_seconds(time_limit, "time_limit", zero=False),
-            enc.optional_seconds(grace, "grace"),
-        )
+        claims = self._job(name, schedule, time_zone, missed, repeat, ttl, time_limit, grace)
 
         def run_tick(tick: Tick) -> None:
             with _tracing.spans.tick(name, tick.time_ms, tick.attempt, tick.check):

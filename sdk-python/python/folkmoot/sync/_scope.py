@@ -17,6 +17,7 @@ from .. import _native as native
 from .._errors import CallCancelled, FolkmootError, SessionLost
 from .._held import Fenced, SessionBase, caller_id, failure, with_stack
 from ._call import Call, run, same, settle, wait_for
+from ._task import current_task, on_cancel
 from ._txn import Txn
 
 log = logging.getLogger("folkmoot")
@@ -133,21 +134,27 @@ def hides_exit(error: Exception) -> bool:
     return isinstance(error.__context__, (KeyboardInterrupt, SystemExit))
 
 
+def next_claim(claims: native.Claims) -> native.Held:
+    """Wait for a claim. In a task that is cancelled, return one that is in flight, or raise ``Closed``."""
+    with on_cancel(claims.drain):
+        return settle(claims.claim())
+
+
 def until_done(claims: native.Claims, kind: type[E], work: Callable[[E], T]) -> T:
     """Run ``work`` under a leadership, and again for as long as the native part decides so."""
     while True:
-        held = kind(settle(claims.claim()))
+        held = kind(next_claim(claims))
         try:
-            with held:
+            with held, on_cancel(held._stop):
                 try:
                     return perform(work, held)
                 except Exception as error:
                     # Records the failure, so that the resignation does not look like an orderly end.
-                    if not hides_exit(error):
+                    if not hides_exit(error) and not held._stopped:
                         settle(held._native.finish("failed"))
                     raise
         except Exception as error:
-            if hides_exit(error) or not held._native.should_retry(with_stack(error)):
+            if hides_exit(error) or held._stopped or not held._native.should_retry(with_stack(error)):
                 raise
 
 
@@ -164,6 +171,7 @@ def for_each_claim(
     The work runs in the caller's thread if possible, because only there can Ctrl-C interrupt it.
     """
     del stops
+    needs_threads = needs_threads or current_task() is not None
     threads: dict[threading.Thread, E] = {}
 
     def serve(held: E) -> None:
@@ -191,7 +199,7 @@ def for_each_claim(
 
     try:
         while True:
-            held = kind(settle(claims.claim()))
+            held = kind(next_claim(claims))
             if needs_threads:
                 threads = {thread: its for thread, its in threads.items() if thread.is_alive()}
                 # As a daemon, it lets a second Ctrl-C end a process whose work ignores the stop.

@@ -1,0 +1,152 @@
+"""The lifecycle without a framework. ``test_frameworks.py`` runs it under real servers."""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+import queue
+import socket
+import sys
+from typing import Any
+
+import pytest
+
+import folkmoot
+from folkmoot import Client, InvalidArgument, Lifecycle, sync
+
+from .conftest import PATIENCE
+
+ADDRESS = ("127.0.0.1", 8000)
+
+
+@pytest.mark.parametrize(
+    ("listeners", "options", "registered"),
+    [
+        ([("10.0.0.1", 1)], {}, "10.0.0.1:1"),
+        ([("0.0.0.0", 1)], {}, "127.0.0.1:1"),
+        (["/run/app.sock", ("::1", 1, 0, 0)], {}, "[::1]:1"),
+        ([("10.0.0.1", 1), ("10.0.0.2", 2)], {"port": 2}, "10.0.0.2:2"),
+        ([("10.0.0.1", 1)], {"host": "public"}, "public:1"),
+        (["/run/app.sock"], {"host": "public", "port": 80}, "public:80"),
+    ],
+)
+async def test_the_address_is_the_servers_unless_it_is_given(
+    client: Client, listeners: list[object], options: dict[str, Any], registered: str
+) -> None:
+    lifecycle = Lifecycle[None]("web", client=client, **options)
+    await lifecycle.start(*listeners)
+    assert [instance.addr for instance in await client.registry("default").resolve("web")] == [registered]
+
+    await lifecycle.close()
+    assert await client.registry("default").resolve("web") == ()
+
+
+async def test_mistakes_are_reported_before_the_server_listens(client: Client) -> None:
+    async def work(_: object) -> None: ...
+
+    lifecycle = Lifecycle("web", client=client, config=dict)
+    lifecycle.every("job", "sometimes")(work)
+    with pytest.raises(InvalidArgument, match="sometimes"):
+        await lifecycle.load()
+    with pytest.raises(ValueError, match="has this name"):
+        lifecycle.lead("job")(work)
+    with pytest.raises(folkmoot.Closed, match="not loaded"):
+        _ = lifecycle.config
+    with pytest.raises(TypeError, match="async def"):
+        lifecycle.lead("leader")(print)  # type: ignore[type-var]
+    with pytest.raises(TypeError, match="plain function"):
+        sync.Lifecycle("web").lead("leader")(work)
+    with pytest.raises(TypeError, match="helth"):
+        Lifecycle("web", helth=work)
+
+
+async def test_r_15_an_unknown_server_is_registered_once_it_accepts_connections(client: Client) -> None:
+    elected = asyncio.Event()
+    listener = socket.create_server(("127.0.0.1", 0))
+    lifecycle = Lifecycle[None]("web", client=client, port=listener.getsockname()[1])
+
+    @lifecycle.lead("leader")
+    async def lead(_: folkmoot.Leadership) -> None:
+        elected.set()
+
+    async with lifecycle.lifespan():
+        # The port is open, but nothing serves the first probe.
+        listener.settimeout(PATIENCE)
+        probe, _ = await asyncio.to_thread(listener.accept)
+        with probe:
+            assert await client.registry("default").resolve("web") == ()
+
+        async with await asyncio.start_server(lambda _, writer: writer.close(), sock=listener):
+            await asyncio.wait_for(elected.wait(), PATIENCE)
+        assert len(await client.registry("default").resolve("web")) == 1
+
+
+def test_a_management_command_gets_the_configuration_and_registers_nothing(sync_client: sync.Client) -> None:
+    sync_client.config("web").set("size", 3)
+    lifecycle = sync.Lifecycle("web", client=sync_client, config=dict)
+    assert lifecycle.config == {"size": 3}
+    assert sync_client.registry("default").resolve("web") == ()
+    lifecycle.close()
+
+
+@pytest.mark.tier2
+def test_a_leader_starts_again_however_it_ends(sync_client: sync.Client) -> None:
+    lifecycle = sync.Lifecycle[None]("web", client=sync_client)
+    endings: list[Any] = [lambda: None, lambda: 1 / 0, sys.exit]
+    terms: queue.Queue[sync.Leadership] = queue.Queue()
+
+    @lifecycle.lead("leader")
+    def lead(leadership: sync.Leadership) -> None:
+        if endings:
+            endings.pop()()
+        else:
+            terms.put(leadership)
+            leadership.lost()
+
+    lifecycle.start(ADDRESS)
+    terms.get(timeout=PATIENCE).check()
+    lifecycle.close()
+    assert sync_client.leader("leader") is None
+
+
+@pytest.mark.tier2
+@pytest.mark.parametrize("grace", [0, 0.1])
+def test_a_thread_is_told_when_its_grace_is_over(sync_client: sync.Client, grace: float) -> None:
+    lifecycle = sync.Lifecycle[None]("web", client=sync_client, grace=grace)
+    ticks: queue.Queue[sync.Tick] = queue.Queue()
+
+    @lifecycle.every("job", "1s")
+    def job(tick: sync.Tick) -> None:
+        ticks.put(tick)
+        tick.lost()
+
+    lifecycle.start(ADDRESS)
+    ticks.get(timeout=PATIENCE)
+    lifecycle.close()
+
+    run = sync_client.last_run("job")
+    assert run is not None
+    assert run.state == "interrupted"
+
+
+@pytest.mark.tier2
+async def test_j_11_a_stop_at_the_moment_of_a_claim_loses_no_tick(client: Client) -> None:
+    lifecycle = Lifecycle[None]("web", client=client)
+    ran: set[str] = set()
+    jobs = [f"jobs/{number}" for number in range(20)]
+    claimed = asyncio.Event()
+
+    async def work(job: str, _: folkmoot.Tick) -> None:
+        ran.add(job)
+        claimed.set()
+
+    for job in jobs:
+        lifecycle.every(job, "1s")(functools.partial(work, job))
+
+    # All jobs are due together, so the claims of the others are in flight when the first one runs.
+    await lifecycle.start(ADDRESS)
+    await asyncio.wait_for(claimed.wait(), PATIENCE)
+    await lifecycle.close()
+
+    recorded = {job: run.state for job in jobs if (run := await client.last_run(job))}
+    assert recorded == dict.fromkeys(ran, "succeeded")
