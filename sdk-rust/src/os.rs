@@ -1,5 +1,7 @@
 //! System interfaces that only Linux has, and their fallbacks for other Unix systems such as macOS.
 
+use rustix::io::Errno;
+use rustix::process::{Pid, test_kill_process};
 use rustix::time::ClockId;
 
 /// The clock that counts from the start of the machine, including suspend.
@@ -9,3 +11,55 @@ pub(crate) const BOOT_CLOCK: ClockId = ClockId::Boottime;
 /// On macOS, `CLOCK_MONOTONIC` includes sleep.
 #[cfg(not(target_os = "linux"))]
 pub(crate) const BOOT_CLOCK: ClockId = ClockId::Monotonic;
+
+/// Returns a word that two processes share only if a process id means the same to both.
+#[cfg(target_os = "linux")]
+pub(crate) fn pid_namespace(_host: &str) -> Option<String> {
+    use std::os::unix::fs::MetadataExt as _;
+
+    // `/proc` can be that of an outer namespace, where the same ids are other processes.
+    if std::fs::read_link("/proc/self").ok()?.to_str()? != std::process::id().to_string() {
+        return None;
+    }
+    let boot_id = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
+    let (boot, _) = boot_id.split_once('-')?;
+    let inode = std::fs::metadata("/proc/self/ns/pid").ok()?.ino();
+    Some(format!("{boot}{inode:x}"))
+}
+
+/// Without containers, the host name is enough.
+#[cfg(not(target_os = "linux"))]
+pub(crate) fn pid_namespace(host: &str) -> Option<String> {
+    Some(host.replace(' ', "-"))
+}
+
+/// Returns whether no process with this id runs. Only Linux also recognizes one that its parent has yet to reap.
+pub(crate) fn has_exited(pid: u32) -> bool {
+    if let Ok(stat) = std::fs::read_to_string(format!("/proc/{pid}/stat")) {
+        // The state follows the command's name, which is in parentheses and can contain any character.
+        return stat.rsplit_once(") ").is_some_and(|(_, rest)| rest.starts_with(['Z', 'X']));
+    }
+    let pid = i32::try_from(pid).ok().and_then(Pid::from_raw);
+    pid.is_some_and(|pid| test_kill_process(pid) == Err(Errno::SRCH))
+}
+
+#[cfg(test)]
+#[cfg(target_os = "linux")]
+mod tests {
+    use rustix::process::{WaitId, WaitIdOptions, waitid};
+
+    use super::*;
+
+    #[test]
+    fn a_killed_process_has_exited_before_and_after_it_is_reaped() {
+        let mut child = std::process::Command::new("sleep").arg("60").spawn().unwrap();
+        assert!(!has_exited(child.id()));
+
+        child.kill().unwrap();
+        waitid(WaitId::Pid(Pid::from_child(&child)), WaitIdOptions::EXITED | WaitIdOptions::NOWAIT).unwrap();
+        assert!(has_exited(child.id()));
+
+        child.wait().unwrap();
+        assert!(has_exited(child.id()));
+    }
+}

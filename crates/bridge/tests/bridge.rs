@@ -253,7 +253,8 @@ on_each! {
         assert_eq!(registration.id().expect("no fork"), "one");
         let ServiceEvent::Delta { added, .. } = next!(changes) else { panic!("nothing was added") };
         assert_eq!(added[0].addr(), "127.0.0.1:8080");
-        let taken = registry.register(instance(), options, None).await.expect_err("is taken");
+        let elsewhere = Instance::new("users", "127.0.0.1:8081").id("one");
+        let taken = registry.register(elsewhere, options, None).await.expect_err("is taken");
         assert_eq!(taken.code, "ALREADY_REGISTERED");
         let pick = eventually("an instance to pick", async || balancer.pick(None).ok()).await;
         assert_eq!(pick.instance().expect("no fork").id, "one");

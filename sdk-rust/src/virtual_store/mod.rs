@@ -338,6 +338,14 @@ fn answer(
             let ttl = model.leases.get(&id).map_or(0, |(ttl, _)| *ttl);
             frame(&pb::LeaseKeepAliveResponse { header, id, ttl })
         }
+        "LeaseTimeToLive" => {
+            let id = pb::LeaseTimeToLiveRequest::decode(request).unwrap().id;
+            let (granted_ttl, ttl) = match model.leases.get(&id) {
+                Some((ttl, renewed)) => (*ttl, ttl - renewed.elapsed().as_secs_f64().ceil() as i64),
+                None => (0, -1),
+            };
+            frame(&pb::LeaseTimeToLiveResponse { header, id, ttl, granted_ttl, keys: Vec::new() })
+        }
         "Watch" => match pb::WatchRequest::decode(request).unwrap().request_union.unwrap() {
             RequestUnion::CreateRequest(watch)
                 if model.refuses_watches || watch.start_revision < model.compact_revision =>

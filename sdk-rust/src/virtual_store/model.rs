@@ -38,6 +38,8 @@ pub struct Model {
     last_lease: i64,
     /// The TTL in seconds and the last renewal.
     pub leases: BTreeMap<i64, (i64, Instant)>,
+    /// The leases of the workers whose process has exited, as their siblings can see.
+    pub leases_of_exited: Vec<i64>,
     pub keys: BTreeMap<Bytes, KeyValue>,
     pub deleted: Vec<KeyValue>,
     /// Whether puts and grants are refused.
@@ -233,7 +235,9 @@ impl Model {
         if !put.ignore_value {
             kv.value = put.value;
         }
-        kv.lease = put.lease;
+        if !put.ignore_lease {
+            kv.lease = put.lease;
+        }
         kv.mod_revision = revision;
         kv.version += 1;
         self.pending.push(Event { r#type: EventType::Put.into(), kv: Some(kv.clone()), prev_kv: None });

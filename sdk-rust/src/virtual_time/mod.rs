@@ -13,6 +13,7 @@ mod spares;
 mod stampede;
 mod takeover;
 mod work;
+mod workers;
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -137,8 +138,9 @@ fn s_5_a_client_never_meets_its_own_dead_keys_after_an_outage() {
 #[test]
 fn r_2_no_outage_of_the_store_removes_a_live_instance() {
     for_each_case(&STORE_FAULTS, async |client, case| {
-        let register = |_| client.registry("n").register(Instance::new("s", "h:1")).ttl(case.ttl).open();
-        let _registrations = futures_util::future::try_join_all((0..5).map(register)).await.unwrap();
+        let instance = |port| Instance::new("s", format!("h:{port}"));
+        let register = |port| client.registry("n").register(instance(port)).ttl(case.ttl).open();
+        let _registrations = futures_util::future::try_join_all((1..=5).map(register)).await.unwrap();
         case.outage().await;
         sleep(3 * case.ttl).await;
         assert_eq!(

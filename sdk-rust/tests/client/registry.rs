@@ -8,7 +8,7 @@ use crate::support::{self, eventually, soon};
 use folkmoot_client::recipes::registry::{
     Health, Instance, OnConflict, Outcome, Policy, RegistrationEvent, ServiceEvent, Subscription,
 };
-use folkmoot_client::{ErrorKind, Get, KeyValue, Put};
+use folkmoot_client::{Access, Client, ErrorKind, Get, KeyValue, Keys, Put};
 use folkmoot_harness::Faults;
 use folkmoot_proto::etcdserverpb as pb;
 use futures_util::StreamExt as _;
@@ -97,19 +97,19 @@ on_each! {
     async fn r_1_r_6_an_instance_is_registered_once_and_found(server) {
         let client = server.client().await;
         let registry = client.registry("prod");
-        let instance = || Instance::new("gw", "10.0.0.1:80").id("one").zone("a");
+        let instance = |port| Instance::new("gw", format!("10.0.0.1:{port}")).id("one").zone("a");
         // These leases cannot expire during the test, so the check at the end proves that they were revoked.
-        let lasting = || registry.register(instance()).ttl(Duration::from_secs(3600));
-        let registration = lasting().open().await.unwrap();
+        let lasting = |port| registry.register(instance(port)).ttl(Duration::from_secs(3600));
+        let registration = lasting(80).open().await.unwrap();
         let found = registry.resolve("gw").await.unwrap();
         assert_eq!((found.len(), found[0].addr(), found[0].zone.as_str()), (1, "10.0.0.1:80".into(), "a"));
-        let error = lasting().open().await.unwrap_err();
+        let error = lasting(81).open().await.unwrap_err();
         assert_eq!(error.kind(), ErrorKind::AlreadyRegistered);
-        let second = lasting().on_conflict(OnConflict::Suffix).open().await.unwrap();
-        assert!(second.id().starts_with("one-"));
+        let second = lasting(81).on_conflict(OnConflict::Suffix).open().await.unwrap();
+        assert_eq!(second.id(), "one-81");
         second.deregister().await.unwrap();
         let mut registration = registration;
-        let third = lasting().on_conflict(OnConflict::Takeover).open().await.unwrap();
+        let third = lasting(81).on_conflict(OnConflict::Takeover).open().await.unwrap();
         assert_eq!(soon("the conflict", registration.event()).await, Some(RegistrationEvent::Conflict));
         third.deregister().await.unwrap();
         assert!(registry.resolve("gw").await.unwrap().is_empty());
@@ -118,6 +118,29 @@ on_each! {
             (leases().await <= 1).then_some(())
         })
         .await;
+    }
+
+    async fn r_19_a_worker_leaves_no_gap_for_a_sibling_that_is_another_user(server) {
+        let anonymous = server.client().await;
+        support::create_root(&anonymous).await;
+        let auth = anonymous.auth();
+        auth.role_add("app").await.unwrap();
+        auth.role_grant("app", Keys::prefix("services/"), Access::ReadWrite).await.unwrap();
+        auth.user_add("app", Some("secret")).await.unwrap();
+        auth.user_grant_role("app", "app").await.unwrap();
+        auth.enable().await.unwrap();
+
+        let root = server.root().await;
+        let app = Client::builder().endpoints([server.endpoint()]).auth("app", "secret").connect().await.unwrap();
+        let register = |client: &Client| client.registry("prod").register(Instance::new("gw", "h:1").id("one")).open();
+        let stored = async || root.get("services/prod/gw/one").await.unwrap().kvs.remove(0);
+        let _staying = register(&root).await.unwrap();
+        let before = stored().await;
+
+        register(&app).await.unwrap().deregister().await.unwrap();
+
+        eventually("the takeover", async || (stored().await.lease == before.lease).then_some(())).await;
+        assert_eq!(stored().await.create_revision, before.create_revision);
     }
 
     async fn r_13_a_group_repairs_its_records_and_its_successor_keeps_a_drain(server) {
@@ -175,10 +198,10 @@ on_each! {
 
     async fn r_2_registration_events_convert_into_a_stream(server) {
         let registry = server.client().await.registry("prod");
-        let instance = || Instance::new("gw", "h:1").id("one");
-        let mut registration = registry.register(instance()).open().await.unwrap();
+        let instance = |address| Instance::new("gw", address).id("one");
+        let mut registration = registry.register(instance("h:1")).open().await.unwrap();
         let events = registration.events().into_stream();
-        let other = registry.register(instance()).on_conflict(OnConflict::Takeover).open().await.unwrap();
+        let other = registry.register(instance("h:2")).on_conflict(OnConflict::Takeover).open().await.unwrap();
         assert_eq!(soon("the end", events.collect::<Vec<_>>()).await, [RegistrationEvent::Conflict]);
         other.deregister().await.unwrap();
     }
@@ -195,7 +218,7 @@ on_each! {
     async fn r_2_a_registration_rereads_its_record_after_a_compaction(server) {
         let direct = server.client().await;
         let proxy = server.proxy().await;
-        let client = folkmoot_client::Client::connect([proxy.endpoint()]).await.unwrap();
+        let client = Client::connect([proxy.endpoint()]).await.unwrap();
         let instance = Instance::new("gw", "h:1").id("one");
         let registration =
             client.registry("prod").register(instance).ttl(Duration::from_secs(60)).open().await.unwrap();
@@ -210,14 +233,13 @@ on_each! {
             let revision = direct.put("other", "").await.unwrap().header.revision;
             direct.compact(revision, false).await.unwrap();
             proxy.set(Faults::NONE);
-            // When the registration re-reads the record, it adopts the status set by the operator. A `set_health` call
-            // made before then may have no effect, so keep calling it.
-            eventually("the health", async || {
-                registration.set_health(Health::Up);
-                let kv = direct.get(key).await.unwrap().kvs[0].clone();
-                (kv.mod_revision > revision && kv.value.windows(4).any(|part| part == b"\"UP\"")).then_some(())
+            // The registration adopts the edit when it re-reads the record, and adds the reason.
+            let registry = direct.registry("prod");
+            eventually("the reason", async || {
+                (registry.resolve("gw").await.unwrap()[0].reason == "set by an operator").then_some(())
             })
             .await;
+            registry.set_health("gw", "one", Health::Up).await.unwrap();
         }
         proxy.set(Faults::CUT);
         eventually("the disconnect", async || (proxy.connection_count() == 0).then_some(())).await;
@@ -274,7 +296,7 @@ on_each! {
         assert_ne!(client.get(key).await.unwrap().kvs[0].lease, lease);
         registry.set_health("gw", "one", Health::Up).await.unwrap();
         health(Health::Up).await;
-        // A later `set_health` call by the process overrides the operator.
+        // The process's own reports apply again.
         registration.set_health(Health::Degraded);
         health(Health::Degraded).await;
         registration.deregister().await.unwrap();
@@ -439,8 +461,13 @@ on_each! {
         // Setting the same health again changes nothing.
         registry.set_health("gw", "one", Health::Draining).await.unwrap();
         assert_eq!(client.get(key).await.unwrap().kvs[0].mod_revision, after.mod_revision);
-        // The owner can still change the health and deregister the instance.
+        // The owner's report is stored, and applies only after the drain.
         registration.set_health(Health::Degraded);
+        eventually("the report", async || {
+            (client.get(key).await.unwrap().kvs[0].mod_revision > after.mod_revision).then_some(())
+        }).await;
+        assert_eq!(registry.resolve("gw").await.unwrap()[0].health, Health::Draining);
+        registry.set_health("gw", "one", Health::Up).await.unwrap();
         eventually("the health set by the owner", async || {
             (registry.resolve("gw").await.unwrap()[0].health == Health::Degraded).then_some(())
         }).await;
@@ -463,8 +490,9 @@ on_each! {
         let client = server.client().await;
         let ttl = Duration::from_secs(10);
         let mut registrations = Vec::new();
-        for _ in 0..20 {
-            registrations.push(client.registry("prod").register(Instance::new("gw", "h:1")).ttl(ttl).open().await.unwrap());
+        for port in 1..=20 {
+            let instance = Instance::new("gw", format!("h:{port}"));
+            registrations.push(client.registry("prod").register(instance).ttl(ttl).open().await.unwrap());
         }
         let later = client.session().ttl(ttl + ttl / 2).open().await.unwrap();
         let records = async || client.get(Get::prefix("services/")).await.unwrap().kvs;

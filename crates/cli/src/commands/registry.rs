@@ -77,8 +77,8 @@ Examples:
     },
     /// Drain instances: keep them registered, send them no new requests
     ///
-    /// Works for instances of any client. They remain drained, also after a lost session, until their
-    /// process reports another health or --undo is used. The list of services counts them as PAUSED.
+    /// Works for instances of any client, and covers all their workers. They remain drained until you use
+    /// --undo, even if they restart within five minutes. The list of services counts them as PAUSED.
     #[command(after_help = "\
 Examples:
   folkmoot registry drain api a
@@ -161,7 +161,7 @@ struct RegisterArgs {
     /// Additional port; may be repeated
     #[arg(long = "port", value_name = "NAME=PORT", value_parser = named_port)]
     ports: Vec<(String, u16)>,
-    /// Action if another client has registered the ID
+    /// Action if the ID is registered with another address
     #[arg(long, value_name = "ACTION", default_value = "fail")]
     on_conflict: Conflict,
     /// Time until the instance is removed if this process stops responding: 30s, 1m, or seconds
@@ -186,7 +186,7 @@ enum Conflict {
     Fail,
     /// Replace the other registration
     Takeover,
-    /// Append a suffix to the ID
+    /// Append the port to the ID
     Suffix,
 }
 
@@ -420,16 +420,17 @@ async fn set_health(
             _ => error.into(),
         })?;
 
-        let mut health = wanted;
-        // An agent's instance returns to the health that its checks report.
+        // After a drain, an instance has the health that it reports itself, or none while it restarts.
+        let mut health = Some(wanted);
         if wanted == Health::Up {
             let instances = registry.resolve(service).await?;
-            if let Some(instance) = instances.iter().find(|instance| instance.id == *id) {
-                health = instance.health;
-            }
+            health = instances.iter().find(|instance| instance.id == *id).map(|instance| instance.health);
         }
 
-        let word = format!("{health:?}").to_lowercase();
+        let word = match health {
+            Some(health) => format!("{health:?}").to_lowercase(),
+            None => "not registered, and no longer drained".to_owned(),
+        };
         let document = || value!({ "id": id, "health": health });
         context.printer.print(|| plain::lines([format!("{id} is {word}")]), document)?;
     }

@@ -324,6 +324,33 @@ fn an_instance_stops_when_another_client_takes_over_its_id() {
 }
 
 #[test]
+fn r_20_a_drain_outlasts_a_restart_under_the_default_id() {
+    let server = Server::start();
+    let start = || {
+        let mut instance = server.spawn(["registry", "register", "api", "h:1", "--drain", "10ms"]);
+        let id = instance.lines().next();
+        (instance, id)
+    };
+    let (mut instance, id) = start();
+    server.text(["registry", "drain", "api", &id]);
+
+    for signal in [Signal::TERM, Signal::KILL] {
+        instance.signal(signal);
+        instance.wait();
+        (instance, _) = start();
+
+        let listed = server.json(["registry", "list", "api"]);
+        assert_eq!(listed.as_array().unwrap().len(), 1);
+        assert_eq!(listed[0]["reason"], "drained by an operator");
+    }
+
+    instance.signal(Signal::TERM);
+    instance.wait();
+    let undone = server.text(["registry", "drain", "api", &id, "--undo"]);
+    assert_eq!(undone, format!("{id} is not registered, and no longer drained\n"));
+}
+
+#[test]
 fn instances_of_other_clients_can_be_drained_and_restored() {
     let server = Server::start();
     let mut instance = server.spawn(["registry", "register", "api", "h:1", "--id", "a", "--drain", "10ms"]);

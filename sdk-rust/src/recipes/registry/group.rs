@@ -343,7 +343,7 @@ pub(super) fn reported_health(record: &[u8]) -> Option<Health> {
 fn operator_health(record: &[u8]) -> Option<Health> {
     let stated = Instance::stated_health(record)?;
     let is_edited = reported_health(record) != Some(stated);
-    (is_edited && matches!(stated, Health::Draining | Health::Maintenance)).then_some(stated)
+    (is_edited && stated.is_paused()).then_some(stated)
 }
 
 /// Returns whether a retry would fail too, however long the group waits for the store.

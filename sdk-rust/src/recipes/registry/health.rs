@@ -1,5 +1,4 @@
-//! The health status of a registered instance, and the precedence among its three sources: the instance's own process,
-//! its health check, and an operator.
+//! The health that a worker reports, which the application or its health check sets.
 
 use std::future::Future;
 use std::panic::AssertUnwindSafe;
@@ -22,22 +21,18 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
 pub(crate) const FAILURES_MIN: u32 = 3;
 pub(crate) const SUCCESSES_MIN: u32 = 2;
 
-/// The health status to write to the instance's registry record.
+/// The health to write to the worker's entry in the record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct DesiredHealth {
     pub report: HealthReport,
     /// Start of this health, in milliseconds since 1970.
     pub since_ms: i64,
-    pub by: HealthSetter,
-    /// The last verdict of the health check. It applies again when an operator ends a drain.
-    pub checked: Option<HealthReport>,
 }
 
 impl DesiredHealth {
     /// Returns the health with which a process registers its instance.
     pub fn initial(report: HealthReport) -> Self {
-        let by = HealthSetter::Process;
-        Self { report: report.set_by(by), since_ms: now_ms(), by, checked: None }
+        Self { report: report.set_by(HealthSetter::Process), since_ms: now_ms() }
     }
 
     /// Replaces the report. The start stays if only the reason changes.
@@ -46,12 +41,6 @@ impl DesiredHealth {
             self.since_ms = now_ms();
         }
         self.report = report.set_by(by);
-        self.by = by;
-    }
-
-    /// Returns whether the instance was taken out of service on purpose.
-    pub fn is_deliberate(&self) -> bool {
-        matches!(self.report.health, Health::Draining | Health::Maintenance)
     }
 }
 
@@ -112,11 +101,10 @@ pub(crate) fn spawn_check(
 pub(super) fn report(desired: &watch::Sender<DesiredHealth>, verdict: HealthReport) {
     let verdict = verdict.set_by(HealthSetter::Check);
     desired.send_if_modified(|shown| {
-        let changes = !shown.is_deliberate() && shown.report != verdict;
+        let changes = !shown.report.health.is_paused() && shown.report != verdict;
         if changes {
-            shown.set(verdict.clone(), HealthSetter::Check);
+            shown.set(verdict, HealthSetter::Check);
         }
-        shown.checked = Some(verdict);
         changes
     });
 }
@@ -131,7 +119,7 @@ where
     while !health.is_closed() {
         let result = result_of(check()).await;
 
-        // If the process or an operator has changed the health meanwhile, start counting results again.
+        // If the process has changed the health meanwhile, start counting results again.
         let shown = health.borrow().report.health;
         if shown != hysteresis.shown {
             hysteresis = Hysteresis { shown, bad: 0, good: 0 };

@@ -7,7 +7,7 @@ use crate::error::{Error, Result};
 use crate::kv::KeyValue;
 
 const RECORD_BYTES_MAX: usize = 64 << 10;
-/// A writer leaves room for a longer health with its reason, and for a suffix of the id.
+/// A writer leaves room for a longer health with its reason, a suffix of the id, and the first worker.
 const WRITTEN_BYTES_MAX: usize = 63 << 10;
 const KEY_BYTES_MAX: usize = 1 << 10;
 /// Length of a namespace, a service and an id.
@@ -15,6 +15,7 @@ const NAME_BYTES_MAX: usize = 255;
 /// Number of tags, of attributes and of ports.
 const LABELS_MAX: usize = 256;
 const CHECKS_MAX: usize = 32;
+pub(super) const WORKERS_MAX: usize = 256;
 /// Number of objects and lists in a record, and of their elements. The labels and checks need 38, and about 920.
 const CONTAINERS_MAX: usize = 64;
 const ELEMENTS_MAX: usize = 1024;
@@ -80,6 +81,18 @@ pub(super) fn check_written(instance: &Instance) -> Result<()> {
     at_most("service_bytes", instance.service.len(), NAME_BYTES_MAX)?;
     at_most("id_bytes", instance.id.len(), NAME_BYTES_MAX)?;
     at_most("bytes", instance.encode().len(), WRITTEN_BYTES_MAX)
+}
+
+/// Checks that readers will still accept a record with this many workers.
+pub(super) fn check_shared(workers: usize, record: &[u8]) -> Result<()> {
+    if workers > WORKERS_MAX || record.len() > RECORD_BYTES_MAX || has_too_many_parts(record) {
+        return Err(Error::invalid(format!(
+            "instance has too many workers for its record, use fewer workers or labels workers={workers} \
+             limit={WORKERS_MAX} bytes={}",
+            record.len()
+        )));
+    }
+    Ok(())
 }
 
 /// Returns the size of the fields that turn any JSON into a text. A number such as `1e15` grows by that.

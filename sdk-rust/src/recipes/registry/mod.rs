@@ -5,6 +5,7 @@
 //!   restart of the store or a network partition, it is registered again automatically.
 //! - If a process dies, its instances disappear after [about a second](crate::BindLeases). An instance that
 //!   [drains](Registration::drain) before shutting down causes no failed calls.
+//! - The workers of one server are one instance, which stays registered while any of them lives.
 //! - Subscribers receive all changes in order. After a gap in the watch, they receive the net changes they missed.
 //! - While the store is unavailable, clients keep using the last known instances.
 //! - If all instances of a service lose the store and expire, subscriptions and balancers keep them for five minutes.
@@ -19,6 +20,7 @@
 
 mod address;
 mod balance;
+mod drain_note;
 mod earlier_leases;
 mod endings;
 mod expiry;
@@ -28,13 +30,17 @@ pub(super) mod health;
 mod instance;
 mod layout;
 mod limits;
+mod plan;
 mod reason;
+mod record;
 mod record_watches;
+mod record_writer;
 mod registration;
 mod registration_task;
 mod service_view;
 mod subscribe;
 mod summary;
+mod worker;
 
 pub use balance::{Outcome, Policy};
 pub use filter::Filter;
@@ -47,6 +53,8 @@ pub use layout::Layout;
 pub use reason::HealthReport;
 #[doc(hidden)]
 pub use reason::REASON_INTERVAL;
+#[doc(hidden)]
+pub use record::Record;
 pub use registration::{OnConflict, RegisterBuilder, Registration, RegistrationEvent, RegistrationEvents};
 #[doc(hidden)]
 pub use registration::{RegisterOptions, WeakRegistration};
@@ -55,9 +63,12 @@ pub use service_view::ServiceView;
 pub use subscribe::{Balancer, Pick, ServiceEvent, Subscription};
 #[doc(hidden)]
 pub use summary::{HealthCounts, ServiceSummary};
+#[doc(hidden)]
+pub use worker::Worker;
 
 use std::time::Duration;
 
+use self::drain_note::DrainNote;
 use self::reason::HealthSetter;
 use self::summary::Detail;
 use crate::client::Client;
@@ -165,9 +176,9 @@ impl Registry {
     /// Sets the health of an instance, whichever process registered it.
     ///
     /// An operator takes an instance out of load balancing with [`Health::Draining`] or [`Health::Maintenance`], and
-    /// puts it back with [`Health::Up`]. The process that registered the instance preserves this status, even across a
-    /// lost session, until that process sets a new status. The instance's health check does not override draining or
-    /// maintenance. After [`Health::Up`], its verdict applies again.
+    /// puts it back with [`Health::Up`]. Until then, neither the instance's workers nor their health checks override the
+    /// status, and a drain or maintenance outlasts a restart of up to five minutes (R-20). After [`Health::Up`], the
+    /// instance has the health that it reports itself.
     ///
     /// # Errors
     /// - [`InvalidArgument`](crate::ErrorKind::InvalidArgument): the namespace is read-only.
@@ -180,38 +191,64 @@ impl Registry {
     /// If the future is dropped, the change may or may not be applied.
     pub async fn set_health(&self, service: &str, id: &str, health: Health) -> Result<()> {
         let key = format!("{}{}", self.writable_prefix(service)?, segment("id", id)?);
+        let note = DrainNote::of(&self.client, &key);
         for _ in 0..WRITE_ATTEMPTS_MAX {
             let response = self.client.get(Get::new(&key)).await?;
-            let Some(kv) = response.first() else {
-                let text = format!("instance not found service={service:?} id={id:?}");
-                return Err(Error::new(ErrorKind::NotFound, text));
+            let mut revision = response.header.revision;
+
+            let has_note = match response.first() {
+                Some(kv) => {
+                    if let Some(value) = self.with_status(kv, health)? {
+                        let same = Compare::mod_revision(&key, Is::Equal, kv.mod_revision);
+                        let txn = Txn::new().when(same).and_then(Put::new(&key, value).keep_lease());
+                        let written = self.client.commit_idempotent(txn).await?;
+                        if !written.succeeded {
+                            continue;
+                        }
+                        revision = written.header.revision;
+                    }
+                    Record::read(kv).is_some()
+                }
+                // A drain can also be ended while the instance restarts.
+                None if health == Health::Up && note.read().await?.is_some() => true,
+                None => {
+                    let text = format!("instance not found service={service:?} id={id:?}");
+                    return Err(Error::new(ErrorKind::NotFound, text));
+                }
             };
 
-            // After a drain, a record of a group returns to the health that the group has reported.
-            let (health, setter) = match group::reported_health(&kv.value) {
-                Some(reported) if health == Health::Up => (reported, HealthSetter::Check),
-                _ => (health, HealthSetter::Operator),
-            };
-            let report = HealthReport::from(health).set_by(setter);
-            let has_health = |kv: &KeyValue| self.layout.read(kv).is_some_and(|read| read.health == health);
-            let record = Instance::with_health(&kv.value, &report, now_ms()).unwrap_or_default();
-            // Decode the edited record as a subscriber would, to check that the edit has the requested effect.
-            if !has_health(&KeyValue { value: record.clone().into(), ..kv.clone() }) {
-                let text = "health not supported by the record, which is invalid or has lost its lease; register \
-                            the instance again";
-                return Err(Error::new(ErrorKind::FailedPrecondition, format!("{text} key={key:?}")));
-            }
-            if has_health(kv) {
-                return Ok(());
-            }
-
-            let same = Compare::mod_revision(key.clone(), Is::Equal, kv.mod_revision);
-            let put = Put::new(&key, record).keep_lease();
-            if self.client.commit_idempotent(Txn::new().when(same).and_then(put)).await?.succeeded {
+            // The instance maintains its note too, but it may be hung and about to be killed.
+            if !has_note || note.update(health.is_paused().then_some(health), revision).await? {
                 return Ok(());
             }
         }
         Err(Error::new(ErrorKind::Conflict, format!("record changed during every attempt key={key:?}")))
+    }
+
+    /// Returns a stored value with an operator's status, or `None` if it has that already.
+    fn with_status(&self, kv: &KeyValue, health: Health) -> Result<Option<Vec<u8>>> {
+        if let Some(stored) = Record::read(kv).filter(|_| kv.lease != 0) {
+            let mut record = stored.clone();
+            record.set_by_operator(health, now_ms());
+            return Ok((record != stored).then(|| record.encode()));
+        }
+
+        // After a drain, a record of a group returns to the health that the group has reported.
+        let (health, setter) = match group::reported_health(&kv.value) {
+            Some(reported) if health == Health::Up => (reported, HealthSetter::Check),
+            _ => (health, HealthSetter::Operator),
+        };
+        let report = HealthReport::from(health).set_by(setter);
+        let value = Instance::with_health(&kv.value, &report, now_ms()).unwrap_or_default();
+
+        // Decode the edited record as a subscriber would, to check that the edit has the requested effect.
+        let has_health = |kv: &KeyValue| self.layout.read(kv).is_some_and(|read| read.health == health);
+        if !has_health(&KeyValue { value: value.clone().into(), ..kv.clone() }) {
+            let text = "health not supported by the record, which is invalid or has lost its lease; register the \
+                        instance again";
+            return Err(Error::new(ErrorKind::FailedPrecondition, format!("{text} key={:?}", kv.key_text())));
+        }
+        Ok((!has_health(kv)).then_some(value))
     }
 
     /// Follows the instances of a service.

@@ -1,5 +1,6 @@
 //! Registration of an instance, maintained by a background task.
 
+use std::collections::BTreeSet;
 use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,13 +12,17 @@ use super::Registry;
 use super::earlier_leases::EarlierLeases;
 use super::health::{DesiredHealth, report, result_of, run_checks, spawn_check};
 use super::instance::{Health, Instance, unique};
+use super::plan::WorkerState;
 use super::reason::{HealthReport, HealthSetter};
+use super::record::Record;
+use super::record_writer::RecordWriter;
 use super::registration_task::{RegistrationTask, Stop};
+use super::worker::Worker;
 use crate::error::{Error, Result};
 use crate::outage::is_outage;
 use crate::recipes::acquire::in_time;
-use crate::runtime;
 use crate::session::Session;
+use crate::{environment, os, runtime};
 
 /// Most events that wait for the caller. Further ones are dropped.
 const EVENTS_MAX: usize = 64;
@@ -25,6 +30,8 @@ const EVENTS_MAX: usize = 64;
 const DEREGISTER_MAX: Duration = Duration::from_secs(4);
 
 /// The action to take if another instance is already registered under the same id.
+///
+/// A registration with the same id and the same address is no conflict: it joins that instance as another worker.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[cfg_attr(feature = "uniffi", derive(uniffi::Enum))]
 pub enum OnConflict {
@@ -33,7 +40,7 @@ pub enum OnConflict {
     Fail,
     /// Replace the other instance.
     Takeover,
-    /// Add a random suffix to the id.
+    /// Add the port to the id, or the host and the port if that id is taken too.
     Suffix,
 }
 
@@ -130,6 +137,9 @@ impl RegisterBuilder {
 
     /// Registers the instance, and keeps it registered until the [`Registration`] is dropped.
     ///
+    /// Registrations with the same service, id and address are the workers of one instance, which has the best health
+    /// that any of them reports and stays registered until the last one ends.
+    ///
     /// If the store is unavailable, the call returns after the request timeout with a warning in the log. The instance
     /// is registered when the store is back, and reports [`RegistrationEvent::Reregistered`].
     ///
@@ -145,8 +155,10 @@ impl RegisterBuilder {
         let ttl = options.ttl.unwrap_or(Session::DEFAULT_TTL);
         registry.layout.namespace().clone_into(&mut instance.namespace);
         instance.incarnation = unique();
+        let name = registry.client.instance_id();
+        let has_generated_id = instance.id.is_empty() && !registry.client.is_instance_id_chosen();
         if instance.id.is_empty() {
-            instance.id = instance.incarnation.to_lowercase();
+            instance.id.clone_from(&name);
         }
         instance.ttl = ttl.as_secs();
         let initial = DesiredHealth::initial(instance.report());
@@ -154,6 +166,27 @@ impl RegisterBuilder {
         instance.check_new()?;
         // Fails if the namespace is invalid or read-only.
         registry.writable_prefix(&instance.service)?;
+
+        // A suffix depends only on the address, so all workers arrive at the same id, also after a restart.
+        let Instance { id, host, port, .. } = &instance;
+        let mut ids = vec![id.clone()];
+        if has_generated_id || options.on_conflict == OnConflict::Suffix {
+            ids.extend([format!("{id}-{port}"), format!("{id}-{host}-{port}")]);
+        }
+
+        let state = WorkerState {
+            worker: Worker {
+                id: format!("{:016x}", rand::random::<u64>()),
+                pid: runtime::pid(),
+                pid_namespace: os::pid_namespace(&environment::host()).unwrap_or_default(),
+                ..Worker::default()
+            },
+            since_ms: initial.since_ms,
+            last: Record { instance, name, operator: None, workers: Vec::new() },
+            has_joined: false,
+            dead: BTreeSet::new(),
+            expiring: None,
+        };
 
         let connections = registry.client.connections()?;
         let (health, wanted) = watch::channel(initial);
@@ -165,12 +198,13 @@ impl RegisterBuilder {
 
         let mut task = RegistrationTask {
             client: registry.client.clone(),
-            instance,
+            writer: RecordWriter::new(registry.client.clone(), state),
+            ids,
             ttl,
             on_conflict: options.on_conflict,
-            health: Arc::clone(&health),
             wanted,
             written,
+            noted: None,
             events,
             sessions: Vec::new(),
             earlier_leases: EarlierLeases::default(),
@@ -221,18 +255,16 @@ impl Registration {
         &self.id
     }
 
-    /// Sets the health of the instance: a [`Health`], or one with a reason from [`Health::because`].
+    /// Reports the health of this worker: a [`Health`], or one with a reason from [`Health::because`].
     ///
-    /// While the health stays the same, a new reason is written at most once a minute.
+    /// An operator's status takes precedence. While the health stays the same, a new reason is written at most once
+    /// a minute.
     pub fn set_health(&self, health: impl Into<HealthReport>) {
         let report = health.into();
-        self.health.send_modify(|desired| {
-            desired.set(report, HealthSetter::Process);
-            desired.checked = None;
-        });
+        self.health.send_modify(|desired| desired.set(report, HealthSetter::Process));
     }
 
-    /// Sets the health from the caller's own check, unless the instance is draining or in maintenance.
+    /// Sets the health from the caller's own check, unless this worker is draining or in maintenance.
     #[doc(hidden)]
     pub fn report_check(&self, health: HealthReport) {
         report(&self.health, health);
@@ -272,7 +304,7 @@ impl Registration {
     ///
     /// Afterwards, close your listeners and call [`deregister`](Registration::deregister). This method first waits up
     /// to `grace` for the store to confirm the new health, and then waits out the grace period. It therefore takes at
-    /// most twice `grace`.
+    /// most twice `grace`. An instance with several workers drains once all of them do.
     ///
     /// # Errors
     /// [`Forked`](crate::ErrorKind::Forked) in a forked child.
@@ -300,7 +332,7 @@ impl Registration {
         Ok(())
     }
 
-    /// Removes the instance from the registry. This counts as an orderly end, even if it was down.
+    /// Removes this worker, and with the last one the instance. This counts as an orderly end, even if it was down.
     ///
     /// Waits for the store for up to 4 s. An outage is only logged, because the record expires with its lease.
     ///

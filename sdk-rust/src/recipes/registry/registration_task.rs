@@ -4,45 +4,52 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use futures_util::StreamExt as _;
+use futures_util::future::FusedFuture as _;
+use futures_util::{FutureExt as _, StreamExt as _};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep_until};
 
-use super::WRITE_ATTEMPTS_MAX;
+use super::drain_note::{self, DrainNote};
 use super::earlier_leases::{EarlierLeases, Renewal};
 use super::health::DesiredHealth;
-use super::instance::{Health, Instance, unique};
-use super::reason::{HealthReport, HealthSetter, REASON_INTERVAL};
+use super::instance::{Health, Instance};
+use super::reason::{HealthReport, REASON_INTERVAL};
+use super::record_writer::RecordWriter;
 use super::registration::{OnConflict, RegistrationEvent};
 use crate::backoff::Backoff;
 use crate::client::Client;
 use crate::error::{Error, ErrorKind, Result};
-use crate::kv::{Compare, Delete, Event, EventKind, Get, Is, KeyValue, Keys, Put, Txn};
+use crate::kv::{Event, EventKind, Keys};
 use crate::outage::{RetryLog, is_outage};
 use crate::recipes::retry::or_lost;
 use crate::session::{BindLeases, Session};
+use crate::watch::Watcher;
 
-/// A suffix of an id consists of the random digits of a unique name from this position on.
-const SUFFIX_START: usize = 20;
+/// Interval at which a worker checks its siblings' processes. The lease of a dead one lasts another second (S-13).
+const PROCESS_CHECK_INTERVAL: Duration = Duration::from_millis(200);
+/// Checks of the siblings' leases per TTL. Two of them fall into the last third of a lease.
+const LEASE_CHECKS_PER_TTL: u32 = 6;
 
-/// The background task that keeps an instance registered.
+/// The background task that keeps one worker of an instance registered.
 pub(super) struct RegistrationTask {
     pub client: Client,
-    pub instance: Instance,
+    pub writer: RecordWriter,
+    /// The ids that the instance may have, the preferred one first.
+    pub ids: Vec<String>,
     pub ttl: Duration,
     pub on_conflict: OnConflict,
-    /// The health status to write to the instance's record. Also updated when an operator edits the record directly.
-    pub health: Arc<watch::Sender<DesiredHealth>>,
+    /// The health that this worker reports.
     pub wanted: watch::Receiver<DesiredHealth>,
-    /// The last known health status in the stored record.
+    /// The health that the stored record is known to have for this worker.
     pub written: watch::Sender<Option<Health>>,
+    /// The drain that the note is known to have, and the time of its next renewal.
+    pub noted: Option<(Health, Instant)>,
     pub events: mpsc::Sender<RegistrationEvent>,
     /// The sessions whose lease the record may have, oldest first. Revoking one before the record has moved
     /// would remove a live instance.
     pub sessions: Vec<Session>,
     pub earlier_leases: EarlierLeases,
-    /// Keeps the leases of the lost ones among these sessions alive.
+    /// Keeps the leases alive from which the record has yet to move.
     pub renewals: Vec<Arc<Renewal>>,
 }
 
@@ -62,23 +69,6 @@ enum Attempt {
     Later,
 }
 
-/// The record after a change by another client.
-enum Change {
-    Put(KeyValue),
-    Deleted,
-}
-
-impl Change {
-    /// Returns the result of the newest event after `revision`, if there is one.
-    fn newest_after(revision: i64, events: Vec<Event>) -> Option<Self> {
-        let event = events.into_iter().rfind(|event| event.kv.mod_revision > revision)?;
-        Some(match event.kind {
-            EventKind::Put => Self::Put(event.kv),
-            EventKind::Delete => Self::Deleted,
-        })
-    }
-}
-
 /// The request to deregister. The default is that of a dropped registration.
 #[derive(Debug, Default)]
 pub(super) struct Stop {
@@ -88,13 +78,13 @@ pub(super) struct Stop {
 }
 
 impl RegistrationTask {
-    fn key(&self) -> Bytes {
-        format!("services/{}/{}/{}", self.instance.namespace, self.instance.service, self.instance.id).into()
+    fn instance(&self) -> &Instance {
+        &self.writer.state.last.instance
     }
 
     /// Returns the name of the registration in the log.
     fn name(&self) -> String {
-        format!("{}/{}", self.instance.service, self.instance.id)
+        format!("{}/{}", self.instance().service, self.instance().id)
     }
 
     /// Reports that another client has ended the registration.
@@ -106,8 +96,8 @@ impl RegistrationTask {
         let _ = self.events.try_send(RegistrationEvent::Conflict);
     }
 
-    /// Puts the record with a live session. Returns that session and the revision.
-    async fn begin(&mut self, attempt: Attempt) -> Result<(Session, i64)> {
+    /// Puts the record with a live session. Returns that session.
+    async fn begin(&mut self, attempt: Attempt) -> Result<Session> {
         if self.sessions.last().is_none_or(|session| session.check().is_err()) {
             // The lease outlives the session if the store was down, and a full store grants no other.
             let renew = |lost: &Session| self.earlier_leases.keep(&self.client, lost.lease(), self.ttl);
@@ -119,13 +109,25 @@ impl RegistrationTask {
         }
 
         let session = self.sessions.last().expect("was just checked").clone();
-        let revision = self.register(&session, attempt).await?;
+        let on_conflict = if attempt == Attempt::First { self.on_conflict } else { OnConflict::Fail };
+        let earlier_name = self.name();
+        self.apply_wanted();
+        let joined = self.writer.join(session.lease(), &self.ids, on_conflict).await;
+        if attempt == Attempt::Later && self.name() != earlier_name {
+            tracing::warn!(
+                name = self.name(),
+                earlier_name,
+                "id changed, because another instance had taken it"
+            );
+        }
+        joined?;
+        self.noted = self.writer.state.last.drain().map(|health| (health, Instant::now()));
 
         // The record has left the older leases, which can be revoked. Take this session out of the list first: the
         // record needs its lease, even if the session was lost meanwhile.
         self.sessions.pop();
         self.end_sessions();
-        Ok((session, revision))
+        Ok(session)
     }
 
     /// Revokes the leases of the lost sessions. A live session ends with its last clone.
@@ -148,8 +150,8 @@ impl RegistrationTask {
 
         loop {
             let attempt = if begun.is_some() { Attempt::First } else { Attempt::Later };
-            let (session, revision) = match self.begin(attempt).await {
-                Ok(registered) => registered,
+            let session = match self.begin(attempt).await {
+                Ok(session) => session,
                 Err(error) => {
                     if let Some(begun) = begun.take()
                         && self.report_failed_start(begun, &error).is_break()
@@ -176,21 +178,18 @@ impl RegistrationTask {
             backoff.reset();
             retry_log.succeeded();
             epoch += 1;
+            self.sessions.push(session.clone());
             match begun.take() {
                 Some(begun) => {
-                    if begun.send(Ok(self.instance.id.clone())).is_err() {
-                        let closed = session.close().await;
-                        tracing::debug!(?closed, "deregistered an instance, because the caller is gone");
-                        return;
-                    }
+                    // A caller that is gone has also closed `stop`, which deregisters the instance below.
+                    let _ = begun.send(Ok(self.announce_id()));
                 }
                 // If the queue is full, the event can be dropped: earlier `Reregistered` events are still queued.
                 None => drop(self.events.try_send(RegistrationEvent::Reregistered { epoch })),
             }
 
-            self.sessions.push(session.clone());
             let _holding = session.deadline().holdings.add("session of the registration", &self.name());
-            match self.keep(&session, revision, &mut stop).await {
+            match self.keep(&session, &mut stop).await {
                 End::Lost => {}
                 End::Taken => {
                     self.report_conflict();
@@ -208,178 +207,59 @@ impl RegistrationTask {
         begun: oneshot::Sender<Result<String>>,
         error: &Error,
     ) -> ControlFlow<()> {
-        // The caller receives the id now, so it must not change later.
-        if self.on_conflict == OnConflict::Suffix {
-            // The failed attempt may have put a record under the old id.
-            self.end_sessions();
-            self.add_suffix();
-        }
-
         if !is_outage(error) {
             let _ = begun.send(Err(error.clone()));
             return ControlFlow::Break(());
         }
-        match begun.send(Ok(self.instance.id.clone())) {
+
+        // It's unknown which ids are free, so take the one with the whole address.
+        if self.on_conflict == OnConflict::Suffix
+            && let Some(id) = self.ids.pop()
+        {
+            // The failed attempt may have put a record under another id.
+            self.end_sessions();
+            self.writer.state.last.instance.id = id;
+        }
+        match begun.send(Ok(self.announce_id())) {
             Ok(()) => ControlFlow::Continue(()),
             Err(_) => ControlFlow::Break(()),
         }
     }
 
-    /// Writes the instance's record and returns the revision. If another instance has the same id, the first
-    /// registration follows `on_conflict`, and a re-registration fails.
-    async fn register(&mut self, session: &Session, attempt: Attempt) -> Result<i64> {
-        let on_conflict = match attempt {
-            Attempt::First => self.on_conflict,
-            Attempt::Later => OnConflict::Fail,
-        };
-
-        for _ in 0..WRITE_ATTEMPTS_MAX {
-            self.apply_wanted();
-            let key = self.key();
-            let put = Put::new(&key, self.instance.encode()).lease(session.lease());
-            let txn = Txn::new()
-                .when(Compare::absent(key.clone()))
-                .and_then(put.clone())
-                .or_else(Get::new(key.clone()));
-            let response = self.client.commit_idempotent(txn).await?;
-            if response.succeeded {
-                self.written.send_replace(Some(self.instance.health));
-                return Ok(response.header.revision);
-            }
-
-            let Some(kv) = response.get(0).and_then(|get| get.first()) else { continue };
-            let is_own = self.owns(kv, session, attempt);
-            if is_own {
-                let has_new_fields = self.adopt_operator_fields(&kv.value);
-                let has_new_health = self.adopt_operator_health(&kv.value);
-                // `put` has the old values, so encode the instance again.
-                if has_new_fields || has_new_health {
-                    continue;
-                }
-            }
-
-            // An orphan is a registered record whose lease a later `put` has removed, so it would never expire.
-            let is_orphaned = self.decode(&kv.value).is_some_and(|record| record.is_orphaned(kv.lease));
-            if is_own || is_orphaned || on_conflict == OnConflict::Takeover {
-                let same = Compare::mod_revision(key, Is::Equal, kv.mod_revision);
-                let response = self.client.commit_idempotent(Txn::new().when(same).and_then(put)).await?;
-                if response.succeeded {
-                    self.written.send_replace(Some(self.instance.health));
-                    return Ok(response.header.revision);
-                }
-                continue;
-            }
-
-            if on_conflict == OnConflict::Suffix {
-                self.add_suffix();
-                continue;
-            }
-            let text = format!("another instance is registered under this id key={:?}", kv.key_text());
-            return Err(Error::new(ErrorKind::AlreadyRegistered, text));
+    /// Returns the id for the caller. One who has asked for a suffix relies on it, so it no longer changes.
+    fn announce_id(&mut self) -> String {
+        let id = self.instance().id.clone();
+        if self.on_conflict == OnConflict::Suffix {
+            self.ids = vec![id.clone()];
         }
-        Err(Error::new(ErrorKind::Conflict, "record changed during every attempt to put it"))
+        id
     }
 
-    /// Copies the wanted health into the instance.
+    /// Copies the wanted health into the worker's entry.
     fn apply_wanted(&mut self) {
         let wanted = self.wanted.borrow_and_update();
-        self.instance.set_report(wanted.report.clone(), wanted.since_ms);
+        let state = &mut self.writer.state;
+        state.worker.health = wanted.report.health;
+        state.worker.reason.clone_from(&wanted.report.reason);
+        state.since_ms = wanted.since_ms;
     }
 
-    /// Returns whether the wanted health differs from that of the instance in more than its reason.
-    fn wants_new_health(&self) -> bool {
-        let wanted = self.wanted.borrow();
-        wanted.report.health != self.instance.health || wanted.since_ms != self.instance.since_ms
-    }
-
-    fn add_suffix(&mut self) {
-        self.instance.id = format!("{}-{}", self.instance.id, &unique().to_lowercase()[SUFFIX_START..]);
-    }
-
-    fn decode(&self, record: &[u8]) -> Option<Instance> {
-        Instance::decode(&self.instance.namespace, &self.instance.service, &self.instance.id, record)
-    }
-
-    /// Returns whether the stored record belongs to this instance. It may have the lease of an earlier session, or
-    /// none after an operator's `put`.
-    fn owns(&self, kv: &KeyValue, session: &Session, attempt: Attempt) -> bool {
-        if kv.lease == session.lease() {
-            return true;
-        }
-
-        // Without a lease, the record was put by an operator. It is this instance's unless it has another address.
-        let is_edited = kv.lease == 0 && attempt == Attempt::Later;
-        let Some(record) = self.decode(&kv.value) else { return is_edited };
-        record.incarnation == self.instance.incarnation
-            || (is_edited && record.addr() == self.instance.addr())
-    }
-
-    /// Adopts an operator's changes of the weight and the labels. Returns whether there were any.
-    fn adopt_operator_fields(&mut self, record: &[u8]) -> bool {
-        let edited = self.decode(record).filter(|record| record.incarnation == self.instance.incarnation);
-        let Some(Instance { weight, version, zone, attrs, tags, .. }) = edited else { return false };
-
-        let mut instance = self.instance.clone().weight(weight).version(version).zone(zone);
-        instance.attrs = attrs;
-        instance.tags = tags;
-
-        let has_changed = instance != self.instance;
-        self.instance = instance;
-        has_changed
-    }
-
-    /// Adopts the stored record's health if an operator has changed it. Returns whether it was adopted.
-    fn adopt_operator_health(&self, record: &[u8]) -> bool {
-        let Some(stated) = Instance::stated_health(record) else { return false };
-        let written = *self.written.borrow();
-        let is_edited = written.is_some_and(|written| written != stated);
-        // An edit by hand leaves the start of the earlier health in the record.
-        let stated_since_ms = Instance::stated_since_ms(record);
-        let has_own_start = stated_since_ms > self.instance.since_ms;
-
-        // One atomic step, so that a concurrent `set_health` is not lost. It notifies no receiver, because the caller
-        // compares the record next.
-        let mut is_adopted = false;
-        self.health.send_if_modified(|wanted| {
-            // If this process has set a health status that is not written yet, that status takes precedence.
-            let is_pending = Some(wanted.report.health) != written && wanted.by == HealthSetter::Process;
-            is_adopted = is_edited && !is_pending;
-            if is_adopted {
-                // An operator's `Up` only ends a drain: the last result of the health check applies again.
-                let report = match &wanted.checked {
-                    Some(checked) if stated == Health::Up => checked.clone(),
-                    _ => stated.into(),
-                };
-                wanted.set(report, HealthSetter::Operator);
-                if wanted.report.health == stated && has_own_start {
-                    wanted.since_ms = stated_since_ms;
-                }
-            }
-            false
-        });
-
-        if is_adopted {
-            self.written.send_replace(Some(stated));
-        }
-        is_adopted
-    }
-
-    /// Keeps the stored record equal to the instance, for as long as `session` lasts. `revision` is that of the last put.
-    async fn keep(&mut self, session: &Session, mut revision: i64, stop: &mut mpsc::Receiver<Stop>) -> End {
-        let mut was_deleted = false;
-        let mut watcher = self.client.watch(Keys::from(self.key())).open_at(revision + 1).ok();
+    /// Keeps the stored record up to date, for as long as `session` lasts.
+    async fn keep(&mut self, session: &Session, stop: &mut mpsc::Receiver<Stop>) -> End {
+        let mut watcher = self.watch().ok();
         let mut retry = Backoff::default();
         let mut retry_log = RetryLog::default();
-        // Whether the record must be put again.
-        let mut dirty = false;
-        // Whether the record must be re-read, because the watch ended and may have missed changes.
-        let mut must_reread = false;
+        // The time of the next update if nothing else causes one.
+        let mut update_due = Some(Instant::now());
         // The earliest time for a write that changes only the reason.
         let mut reason_due = Instant::now();
+        let mut processes_due = Instant::now();
+        let mut leases_due = Instant::now();
+        let mut lease_check = self.writer.check_leases().fuse();
 
         loop {
-            let has_new_reason = self.wanted.borrow().report.reason != self.instance.reason;
-            let mut change = None;
+            let has_new_reason = self.wanted.borrow().report.reason != self.writer.state.worker.reason;
+            let has_siblings = self.writer.has_siblings();
             let event = async {
                 match &mut watcher {
                     Some(watcher) => watcher.next().await,
@@ -391,131 +271,140 @@ impl RegistrationTask {
                 request = stop.recv() => return End::Stopped(request.unwrap_or_default()),
                 _ = session.lost() => return End::Lost,
                 Ok(()) = self.wanted.changed() => {
-                    if self.wants_new_health() {
-                        dirty = true;
-                        reason_due = Instant::now();
+                    if self.wanted.borrow().report.health == self.writer.state.worker.health {
+                        continue;
                     }
+                    self.apply_wanted();
+                    reason_due = Instant::now();
                 }
-                () = sleep_until(reason_due), if has_new_reason && !dirty => {
-                    dirty = true;
+                () = sleep_until(reason_due), if has_new_reason => {
+                    self.apply_wanted();
                     reason_due = Instant::now() + REASON_INTERVAL;
                 }
-                () = retry.wait(), if dirty || must_reread => {}
+                () = sleep_until(processes_due), if has_siblings => {
+                    processes_due = Instant::now() + PROCESS_CHECK_INTERVAL;
+                    if !self.writer.check_processes() {
+                        continue;
+                    }
+                }
                 event = event => match event {
-                    Some(Ok(batch)) => change = Change::newest_after(revision, batch.events),
+                    Some(Ok(batch)) => self.observe(&batch.events),
                     Some(Err(error)) if error.kind() != ErrorKind::Closed => {
                         tracing::debug!(%error, "record watch ended");
                         watcher = None;
-                        must_reread = true;
+                        update_due = Some(Instant::now() + retry.next());
                         continue;
                     }
                     Some(Err(_)) | None => return End::Lost,
                 },
+                () = sleep_until(leases_due), if has_siblings && lease_check.is_terminated() => {
+                    leases_due = Instant::now() + self.ttl / LEASE_CHECKS_PER_TTL;
+                    lease_check = self.writer.check_leases().fuse();
+                    continue;
+                }
+                states = &mut lease_check => match states {
+                    Ok(states) => self.writer.note_leases(states),
+                    Err(error) => tracing::debug!(%error, "leases of the other workers not checked"),
+                },
+                () = sleep_until(update_due.unwrap_or_else(Instant::now)), if update_due.is_some() => {}
             }
 
-            if must_reread {
-                match self.client.get(Get::new(self.key())).await {
-                    Ok(response) => {
-                        change = Some(response.first().cloned().map_or(Change::Deleted, Change::Put));
-                        let keys = Keys::from(self.key());
-                        watcher = self.client.watch(keys).open_at(response.header.revision + 1).ok();
-                        must_reread = false;
-                        if watcher.is_none() {
-                            return End::Lost;
-                        }
-                    }
-                    Err(error) => retry_log.failed(&self.name(), "record could not be read", &error),
-                }
-            }
-
-            match change {
-                Some(Change::Put(kv)) if !self.owns(&kv, session, Attempt::Later) => return End::Taken,
-                Some(Change::Put(kv)) => {
-                    self.adopt_operator_fields(&kv.value);
-                    self.adopt_operator_health(&kv.value);
-                    self.apply_wanted();
-                    dirty |= kv.lease != session.lease()
-                        || self.decode(&kv.value).as_ref() != Some(&self.instance);
-                }
-                Some(Change::Deleted) => {
-                    // The first deletion is repaired, and a second one ends the registration.
-                    // The end of the lease deletes the record too, and is no conflict.
-                    if was_deleted && self.is_lease_alive(session).await {
-                        return End::Taken;
-                    }
-                    was_deleted = true;
-                    dirty = true;
-                }
-                None => {}
-            }
-
-            if dirty {
-                match self.register(session, Attempt::Later).await.map_err(|error| or_lost(session, error)) {
-                    Ok(put_revision) => {
-                        revision = put_revision;
-                        dirty = false;
+            // A watch that is refused again and again must keep its backoff.
+            let had_watch = watcher.is_some();
+            match self.update(session, &mut watcher).await {
+                Ok(next) => {
+                    update_due = next;
+                    retry_log.succeeded();
+                    if had_watch {
                         retry.reset();
-                        retry_log.succeeded();
                     }
-                    Err(error) if error.kind() == ErrorKind::AlreadyRegistered => return End::Taken,
-                    Err(error) => retry_log.failed(&self.name(), "record could not be put", &error),
+                }
+                Err(error) if error.kind() == ErrorKind::AlreadyRegistered => return End::Taken,
+                Err(error) if error.kind() == ErrorKind::Closed => return End::Lost,
+                Err(error) => {
+                    update_due = Some(Instant::now() + retry.next());
+                    retry_log.failed(&self.name(), "record could not be updated", &error);
                 }
             }
         }
     }
 
-    /// Returns whether the store confirms that the session's lease exists. An error counts as false.
-    async fn is_lease_alive(&self, session: &Session) -> bool {
-        matches!(self.client.lease_ttl(session.lease(), false).await, Ok(Some(_)))
+    fn watch(&self) -> Result<Watcher> {
+        self.client.watch(Keys::from(self.writer.key())).open_at(self.writer.revision() + 1)
     }
 
-    /// Returns the state to write before the deletion. The last record shows how an instance has ended: it is down
-    /// exactly after a crash.
-    fn last_report(&self, failure: Option<HealthReport>) -> Option<HealthReport> {
-        let wanted = self.wanted.borrow();
-        let is_paused_by_operator = wanted.is_deliberate() && wanted.by == HealthSetter::Operator;
-        if failure.is_some() && !is_paused_by_operator {
-            return failure;
+    fn observe(&mut self, events: &[Event]) {
+        for Event { kind, kv, .. } in events {
+            if kv.mod_revision > self.writer.revision() {
+                self.writer.observe((*kind == EventKind::Put).then_some(kv), kv.mod_revision);
+            }
+        }
+    }
+
+    /// Brings the watch, the record and the drain note up to date. Returns when that is needed again.
+    async fn update(&mut self, session: &Session, watcher: &mut Option<Watcher>) -> Result<Option<Instant>> {
+        // A watch that has ended may have missed changes.
+        if watcher.is_none() {
+            self.writer.read().await?;
+            *watcher = Some(self.watch()?);
         }
 
-        // A write without a response may have stored the health of the instance.
-        let may_be_down =
-            *self.written.borrow() == Some(Health::Down) || self.instance.health == Health::Down;
-        may_be_down.then(HealthReport::shutting_down)
+        if let Err(error) = self.writer.write(OnConflict::Fail).await {
+            // A full store doesn't let the record move away from a dead sibling, but it still renews leases.
+            let lease = self.writer.sibling_lease().filter(|_| is_outage(&error));
+            let renewal = lease.and_then(|lease| self.earlier_leases.keep(&self.client, lease, self.ttl));
+            self.renewals = Vec::from_iter(renewal);
+            return Err(or_lost(session, error));
+        }
+        self.renewals.clear();
+        self.written.send_replace(Some(self.writer.state.worker.health));
+
+        self.update_note().await
     }
 
-    /// Deletes the record from whichever lease it has, and responds to the request.
+    /// Makes the drain note match the record, which is the holder's job. Returns the time of its next renewal.
+    async fn update_note(&mut self) -> Result<Option<Instant>> {
+        let drain = self.writer.state.last.drain();
+        if !self.writer.is_holder() {
+            self.noted = drain.map(|health| (health, Instant::now()));
+            return Ok(None);
+        }
+
+        let is_current = match self.noted {
+            Some((health, due)) => drain == Some(health) && Instant::now() < due,
+            None => drain.is_none(),
+        };
+        if !is_current {
+            let key = self.writer.key();
+            if !DrainNote::of(&self.client, &key).update(drain, self.writer.revision()).await? {
+                // The watch is about to report a newer record.
+                return Ok(None);
+            }
+            self.noted = drain.map(|health| (health, Instant::now() + drain_note::RENEWAL_INTERVAL));
+        }
+        Ok(self.noted.map(|(_, due)| due))
+    }
+
+    /// Leaves the record, ends the sessions, and responds to the request with the first error.
     async fn stop(&mut self, Stop { failure, response }: Stop) {
         self.renewals.clear();
 
         let mut outcome = Ok(());
-        for session in self.sessions.clone() {
-            outcome = outcome.and(self.deregister(session, failure.clone()).await);
+        if !self.sessions.is_empty() {
+            outcome = self.writer.leave(failure.as_ref()).await;
         }
+
+        // The record may still have this worker's lease. A sibling takes it over before that expires.
+        let is_needed = self.sessions.iter().any(|session| self.writer.do_siblings_need(session.lease()));
+        if is_needed || (outcome.is_err() && self.writer.has_siblings()) {
+            self.sessions.drain(..).for_each(Session::detach);
+        }
+        for session in self.sessions.clone() {
+            outcome = outcome.and(session.close().await);
+        }
+
         if let Some(response) = response {
             let _ = response.send(outcome);
         }
-    }
-
-    /// Deletes the record if it still has this session's lease, and closes the session. Returns the first error.
-    async fn deregister(&mut self, session: Session, failure: Option<HealthReport>) -> Result<()> {
-        let key = self.key();
-        let has_own_lease = Compare::lease(key.clone(), Is::Equal, session.lease());
-
-        if let Some(report) = self.last_report(failure) {
-            self.health.send_modify(|wanted| wanted.set(report, HealthSetter::Process));
-            self.apply_wanted();
-            let put = Put::new(&key, self.instance.encode()).lease(session.lease());
-            let txn = Txn::new().when(has_own_lease.clone()).and_then(put);
-            // A full store refuses the put, and still accepts the deletion.
-            if let Err(error) = self.client.commit_idempotent(txn).await {
-                tracing::warn!(%error, service = self.instance.service, "last state of the instance not recorded");
-            }
-        }
-
-        let deleted =
-            self.client.commit_idempotent(Txn::new().when(has_own_lease).and_then(Delete::new(key))).await;
-        let closed = session.close().await;
-        deleted.map(drop).and(closed)
     }
 }

@@ -1,0 +1,110 @@
+//! The record that the workers of an instance share, and the rule for its health. Performs no I/O.
+
+use serde::Deserialize as _;
+use serde_json::json;
+
+use super::instance::{Health, Instance};
+use super::limits;
+use super::reason::{HealthReport, HealthSetter};
+use super::worker::Worker;
+use crate::kv::KeyValue;
+
+/// An instance has the first of these that any worker reports. So it drains only when all of them do.
+const BEST_FIRST: [Health; 6] =
+    [Health::Up, Health::Degraded, Health::Starting, Health::Down, Health::Maintenance, Health::Draining];
+
+/// The stored form of a [`Registration`](super::Registration). Callers of the service read only `instance`.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq)]
+pub struct Record {
+    pub instance: Instance,
+    /// The instance id of the registering client, which differs from `instance.id` if that was given explicitly.
+    pub name: String,
+    /// The status that an operator has set. Never [`Health::Up`].
+    pub operator: Option<Health>,
+    pub workers: Vec<Worker>,
+}
+
+impl Record {
+    /// Decodes a key below `services/`. Returns `None` unless it has an intact list of workers, which the records of
+    /// agents and of other clients lack.
+    pub fn read(kv: &KeyValue) -> Option<Self> {
+        let instance = super::read(kv)?;
+        let record = limits::parse(&kv.value)?;
+        let fields = &record["Metadata"];
+
+        let entries = fields["workers"].as_array()?;
+        if !(1..=limits::WORKERS_MAX).contains(&entries.len()) {
+            return None;
+        }
+        let workers = entries.iter().map(|entry| Worker::parse(entry.as_str()?)).collect::<Option<_>>()?;
+
+        let name = fields["name"].as_str().unwrap_or_default().to_owned();
+        let operator = Health::deserialize(&fields["operator"]).ok().filter(|health| *health != Health::Up);
+        Some(Self { instance, name, operator, workers })
+    }
+
+    /// Returns the value of the instance's key.
+    pub(super) fn encode(&self) -> Vec<u8> {
+        let mut fields = json!(self.instance);
+        fields["name"] = json!(self.name);
+        fields["workers"] = self.workers.iter().map(Worker::to_string).collect();
+        if let Some(health) = self.operator {
+            fields["operator"] = json!(health);
+        }
+        self.instance.encode_with(&fields)
+    }
+
+    /// Returns the health that follows from the operator's status and the workers' reports.
+    pub(super) fn report(&self) -> HealthReport {
+        let first_with = |health| self.workers.iter().find(|worker| worker.health == health);
+        let best = BEST_FIRST.into_iter().find_map(first_with).map_or(Health::Down.into(), Worker::report);
+
+        match self.operator {
+            // A degraded instance receives calls, so that status must not hide a worse one.
+            Some(health) if health != Health::Degraded || best.health == Health::Up => {
+                HealthReport::from(health).set_by(HealthSetter::Operator)
+            }
+            _ => best.set_by(HealthSetter::Unknown),
+        }
+    }
+
+    /// Copies [`Self::report`] into the instance. If that changes its health, the new one starts at `since_ms`.
+    pub(super) fn update_health(&mut self, since_ms: i64) {
+        let report = self.report();
+        let since_ms = if report.health == self.instance.health { self.instance.since_ms } else { since_ms };
+        self.instance.set_report(report, since_ms);
+    }
+
+    /// Sets the operator's status, or removes it for [`Health::Up`].
+    pub(super) fn set_by_operator(&mut self, health: Health, now_ms: i64) {
+        self.operator = (health != Health::Up).then_some(health);
+        self.update_health(now_ms);
+    }
+
+    /// Treats the health in a stored value as an operator's status if it doesn't follow from this record.
+    pub(super) fn adopt_edited_health(&mut self, value: &[u8], now_ms: i64) {
+        let expected = self.report();
+        let edited = Instance::stated_health(value).filter(|stated| *stated != expected.health);
+
+        // A record without a lease is read without its start.
+        let since_ms = self.instance.since_ms.max(Instance::stated_since_ms(value));
+        self.instance.set_report(expected, since_ms);
+        if let Some(health) = edited {
+            self.set_by_operator(health, now_ms);
+        }
+    }
+
+    /// Returns the operator's status if it is a drain or maintenance.
+    pub(super) fn drain(&self) -> Option<Health> {
+        self.operator.filter(|health| health.is_paused())
+    }
+
+    pub(super) fn has_lease(&self, lease: i64) -> bool {
+        self.workers.iter().any(|worker| worker.lease == lease)
+    }
+
+    pub(super) fn has_worker(&self, id: &str) -> bool {
+        self.workers.iter().any(|worker| worker.id == id)
+    }
+}
