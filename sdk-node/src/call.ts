@@ -25,9 +25,7 @@ export async function call<T>(
       throw translated(thrown)
     }
   }
-  if (!(signal instanceof AbortSignal))
-    throw new TypeError(`signal must be an AbortSignal; got ${kind(signal)}`)
-  signal.throwIfAborted()
+  checkSignal(signal)
   const cancel = cancelNew()
   const abort = () => cancelFire(cancel)
   onAbort(signal, abort)
@@ -62,6 +60,13 @@ export function atOnce<T>(native: () => T): T {
   } catch (thrown) {
     throw translated(thrown)
   }
+}
+
+/** @internal Throws if the argument is not a signal, or is already aborted. */
+export function checkSignal(signal: AbortSignal): void {
+  if (!(signal instanceof AbortSignal))
+    throw new TypeError(`signal must be an AbortSignal; got ${kind(signal)}`)
+  signal.throwIfAborted()
 }
 
 /** @internal Adds an abort listener. Turns off Node's leak warning, because many calls may share a signal. */

@@ -2,7 +2,7 @@
 
 import { inspect, types } from 'node:util'
 import type * as native from '../native.cjs'
-import { atOnce, type CallOptions, call, giveBack, onAbort } from './call.js'
+import { atOnce, type CallOptions, call, checkSignal, giveBack, onAbort } from './call.js'
 import * as check from './check.js'
 import { errorOf, SessionLostError } from './errors.js'
 import { fencedTxn, type Txn } from './kv.js'
@@ -230,20 +230,35 @@ export async function forEachClaim<H extends Held>(
     }
     await (held.isStopped ? release(claim, undefined) : finish(claim, error))
   }
+
+  // An abort doesn't cancel the pending claim, which may just have won a tick. The drain ends it instead (J-11).
+  let drained: Promise<unknown> | undefined
+  const drain = () => {
+    drained ??= Promise.allSettled([claims.drain()])
+    return drained
+  }
+  if (signal !== undefined) {
+    checkSignal(signal)
+    onAbort(signal, drain)
+  }
+
   try {
     for (;;) {
-      const claim = keep(await call({ signal }, (cancel) => claims.claim(cancel)))
+      signal?.throwIfAborted()
+      const claim = keep(await call(undefined, () => claims.claim()))
       const held = new Claim(claim)
       // A release fails only when the session has ended, which the next claim handles.
       const ended = Promise.allSettled([serve(claim, held)]).then(() => running.delete(held))
       running.set(held, ended)
     }
   } catch (thrown) {
-    await claims.drain()
-    for (const held of running.keys()) if (!held.isStopped) held.stop(thrown)
+    const reason = signal?.aborted ? signal.reason : thrown
+    signal?.removeEventListener('abort', drain)
+    await drain()
+    for (const held of running.keys()) if (!held.isStopped) held.stop(reason)
     await Promise.all(running.values())
     // After an error, the keys expire with their lease.
     await claims.leave().catch(() => {})
-    throw thrown
+    throw reason
   }
 }
