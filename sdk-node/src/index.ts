@@ -76,6 +76,7 @@ export {
   type WatchBatch,
   type WatchEvent,
 } from './kv.js'
+export { Lifecycle, type LifecycleOptions, type ServeOptions } from './lifecycle.js'
 export type { LogFields, Logger } from './log.js'
 export { type Contender, LockGuard, type LockOptions, type Mutex, type MutexOptions } from './mutex.js'
 export type {

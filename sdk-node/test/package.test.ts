@@ -36,6 +36,16 @@ before(() => {
 })
 after(() => rmSync(app, { recursive: true }))
 
+test('import and require load the same Fastify plugin, even if Fastify is not installed', () => {
+  const program = `
+    const required = require('folkmoot/fastify').fastifyFolkmoot
+    import('folkmoot/fastify').then((imported) => console.log(imported.fastifyFolkmoot === required, typeof required))`
+  assert.equal(
+    execFileSync(process.execPath, ['-e', program], { cwd: app, encoding: 'utf8' }),
+    'true function\n',
+  )
+})
+
 for (const compiler of ['typescript', 'typescript-5']) {
   for (const options of [
     '--module nodenext',

@@ -3,7 +3,7 @@ import { execFileSync } from 'node:child_process'
 import { once } from 'node:events'
 import { test } from 'node:test'
 import type { Leadership } from 'folkmoot'
-import { BINARY, Store, until } from './support.js'
+import { BINARY, Store, until } from '../support.js'
 
 const BLOCK_MAX_MS = 60_000
 const POLL_INTERVAL_MS = 500
