@@ -139,23 +139,25 @@ impl ElectArgs {
             let mut was_lost = false;
             let mut failed_check = None;
             let loss = async {
+                let why = leadership.lost().await;
+                was_lost = true;
+                lost("leadership", &why)
+            };
+            // A failed check is not a loss: the leadership must be held until all processes have ended.
+            let stop = async {
                 tokio::select! {
-                    why = leadership.lost() => {
-                        was_lost = true;
-                        lost("leadership", &why)
-                    }
-                    reason = check.until_unhealthy() => {
-                        failed_check = Some(reason.clone());
-                        Failure::new(reason)
-                    }
+                    () = stop_leading.next() => {}
+                    reason = check.until_unhealthy() => failed_check = Some(reason),
                 }
             };
             let started = Instant::now();
-            let outcome = self.lead(context, &leadership, loss, &mut stop_leading).await;
+            let outcome = self.lead(context, &leadership, loss, stop).await;
             has_started |= started.elapsed() >= STARTED_AFTER;
 
             // An outage of the store stops the command just before the session is lost.
             let was_lost = was_lost || outcome.as_ref().is_err_and(|failure| *failure == child::expired());
+            // An unhealthy command has failed even if it exits with 0 on SIGTERM.
+            let outcome = failed_check.clone().map_or(outcome, |reason| Err(Failure::new(reason)));
             let was_stopped = stop_requests.next().now_or_never().is_some();
             let is_recorded = !was_stopped && !was_lost && !conventions().campaigns_like_etcdctl;
             let crash =
@@ -200,26 +202,25 @@ impl ElectArgs {
         Err(interrupted())
     }
 
-    /// Holds the leadership until the command ends, a signal arrives, or `loss` resolves.
+    /// Holds the leadership until the command ends, or `loss` or `stop` resolves.
     async fn lead(
         &self,
         context: &Context,
         leadership: &Leadership,
         loss: impl Future<Output = Failure>,
-        stop_requests: &mut StopRequests,
+        stop: impl Future<Output = ()>,
     ) -> Result<()> {
         let session = leadership.session();
         if self.command.is_empty() {
             print_leader(context, &key_of(session.client(), leadership.key()).await?)?;
             return tokio::select! {
                 failure = loss => Err(failure),
-                () = stop_requests.next() => Ok(()),
+                () = stop => Ok(()),
             };
         }
 
         let revision = OsString::from(leadership.token().revision.to_string());
         let variables = [(KEY_VARIABLE, OsStr::from_bytes(leadership.key())), (REVISION_VARIABLE, &revision)];
-        let stop = stop_requests.next();
         Running::run_while_held(
             &self.command,
             variables,

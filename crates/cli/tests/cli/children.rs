@@ -197,22 +197,31 @@ fn m_12_a_daemon_ends_with_the_watchdog_but_an_unrelated_child_does_not() {
 
 #[cfg(target_os = "linux")]
 #[test]
-fn m_12_a_process_that_cannot_be_ended_keeps_the_lock_until_another_signal() {
+fn m_12_a_process_that_cannot_be_ended_keeps_the_lock_or_leadership_until_another_signal() {
     // Another user would need root. Instead, a tracer that never waits hides the end of the command from its parent.
     const TRACER: &str = "
-import ctypes, subprocess, sys
+import ctypes, subprocess, sys, tempfile
 PTRACE_SEIZE = 0x4206
-lock = [*sys.argv[1:], 'lock', '--kill-after=1ms']
-job = ['l', 'sh', '-c', 'echo $$; exec sleep 60']
-holder = subprocess.Popen(lock + job, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
-assert ctypes.CDLL(None).ptrace(PTRACE_SEIZE, int(holder.stdout.readline()), None, None) == 0
+folkmoot = sys.argv[1:]
 
-holder.terminate()
-assert any('to release anyway' in line for line in holder.stderr)
-assert subprocess.call([*lock, '--try', 'l', 'true']) == 1
+def hold(*words):
+    command = [*folkmoot, *words, '--kill-after=1ms', '--', 'sh', '-c', 'echo $$; exec sleep 60']
+    holder = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
+    assert ctypes.CDLL(None).ptrace(PTRACE_SEIZE, int(holder.stdout.readline()), None, None) == 0
+    return holder
 
-holder.terminate()
-assert holder.wait() == 1
+locker = hold('lock', 'l')
+locker.terminate()
+with tempfile.NamedTemporaryFile() as health:
+    check = [f'--check-command=test -e {health.name}', '--check-interval=100ms', '--start-timeout=2s']
+    leader = hold('elect', 'e', 'a', '--once', *check)
+
+for name, holder in ('l', locker), ('e', leader):
+    assert any('to release anyway' in line for line in holder.stderr), name
+    assert subprocess.call([*folkmoot, 'lock', '--try', name, 'true']) == 1
+
+    holder.terminate()
+    assert holder.wait() == 1
 ";
     let server = Server::start();
     let mut command = Command::new("python3");
