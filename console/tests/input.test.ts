@@ -166,7 +166,7 @@ test('a stopped member and a lost quorum are explained, and an edit outlasts the
   await ui.main.getByText('Only if m3 is lost for good').click()
   await expect(removal).toBeVisible()
   second!.kill('SIGKILL')
-  await expect(ui.main).toContainText(/only 1 of 3 voters respond/i)
+  await expect(ui.main).toContainText(/m1 cannot reach a majority/i)
   await expect(ui.tile('Members up')).toContainClass('bad')
   await stage.open('keys?key=motd')
   await expect(ui.main).toContainText('may have lost its quorum')

@@ -2,7 +2,7 @@
 
 use folkmoot_proto::etcdserverpb::ClusterProblem;
 
-use crate::advice::{Advice, Check};
+use crate::advice::{Advice, Check, FirstStep};
 use crate::checks::Cluster;
 
 const ELECTION_MS: i64 = 5_000;
@@ -49,10 +49,12 @@ impl Check {
 impl Cluster {
     /// Runs the checks, and continues the lists of problems in the members' statuses. So a problem keeps its start for
     /// as long as any member is running. The result includes problems that are not open.
-    pub fn track(&self, now_ms: i64) -> Vec<ClusterProblem> {
+    ///
+    /// `reporter` names the member that has collected the statuses from its peers.
+    pub fn track(&self, reporter: &str, now_ms: i64) -> Vec<ClusterProblem> {
         let mut list = Vec::new();
         let mut has_lost_quorum = false;
-        for advice in self.advice().iter().filter(|advice| !advice.is_hint()) {
+        for advice in self.advice_from(reporter).iter().filter(|advice| !advice.is_hint()) {
             let problem = advice.to_problem();
             let since_ms = self.start_of(&problem).unwrap_or(now_ms).min(now_ms);
             let has_lasted = now_ms.saturating_sub(since_ms) >= advice.check.grace_ms();
@@ -88,6 +90,21 @@ impl Cluster {
     pub fn dated(&self, advice: &Advice) -> ClusterProblem {
         let problem = advice.to_problem();
         ClusterProblem { since_ms: self.start_of(&problem).unwrap_or(0), ..problem }
+    }
+
+    /// Returns the advice that one member can give. It can't tell whether the others are down, or work without it.
+    fn advice_from(&self, reporter: &str) -> Vec<Advice> {
+        let mut all = self.advice();
+        if !self.has_majority(|voter| voter.status().is_ok())
+            && let Some(advice) = all.iter_mut().find(|advice| advice.check == Check::NoQuorum)
+        {
+            let problem = format!(
+                "{reporter} cannot reach a majority of the voters: run folkmoot inspect to see whether they are down, \
+                 or {reporter} is cut off from them"
+            );
+            *advice = Advice::new(Check::NoQuorum, problem, FirstStep::Inspect);
+        }
+        all
     }
 
     /// Returns what remains of a problem that the checks no longer find.

@@ -42,10 +42,13 @@ fn run_round(node: &NodeHandle, settled_index: u64) {
     let mut own = Maintenance::new(node.clone()).full_status();
 
     if statuses.of_leader(node.status().leader()).is_none() {
-        let reports = members.iter().map(|member| report(node, member, &own, settled_index));
+        let this = members.iter().find(|member| member.id == node.member_id());
+        let name =
+            this.map(|member| member.name.as_str()).filter(|name| !name.is_empty()).unwrap_or("this member");
+        let reports = members.iter().map(|member| report(node, name, member, &own, settled_index));
         let cluster = Cluster::new(reports.collect());
         let diagnostics = own.diagnostics.get_or_insert_default();
-        diagnostics.problems = cluster.track(diagnostics.time_ms);
+        diagnostics.problems = cluster.track(name, diagnostics.time_ms);
     }
 
     statuses.set_own(own);
@@ -56,11 +59,17 @@ fn run_round(node: &NodeHandle, settled_index: u64) {
     }
 }
 
-fn report(node: &NodeHandle, member: &Member, own: &StatusResponse, settled_index: u64) -> MemberReport {
+fn report(
+    node: &NodeHandle,
+    own_name: &str,
+    member: &Member,
+    own: &StatusResponse,
+    settled_index: u64,
+) -> MemberReport {
     let status = if member.id == node.member_id() {
         Ok(own.clone())
     } else if node.peers().connected(member.id).is_none() {
-        Err("no peer connection".to_owned())
+        Err(format!("no peer connection from {own_name}"))
     } else {
         node.peers().statuses().of(member.id).ok_or_else(|| "it sends no status".to_owned())
     };

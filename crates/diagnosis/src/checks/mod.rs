@@ -113,7 +113,7 @@ impl Cluster {
     }
 
     /// Returns whether a majority of the voters meets `condition`.
-    fn has_majority(&self, condition: impl Fn(&MemberReport) -> bool) -> bool {
+    pub(crate) fn has_majority(&self, condition: impl Fn(&MemberReport) -> bool) -> bool {
         let voters = || self.members.iter().filter(|member| member.is_voter());
         voters().filter(|voter| condition(voter)).count() > voters().count() / 2
     }

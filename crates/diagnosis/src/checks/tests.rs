@@ -440,7 +440,7 @@ impl Cluster {
     fn round(mut self, list: &mut Vec<ClusterProblem>, now_ms: i64) -> Vec<(Check, i64)> {
         let running = self.members.iter().position(|member| member.diagnostics().is_some()).unwrap();
         self.diagnostics_at(running).problems = std::mem::take(list);
-        *list = self.track(now_ms);
+        *list = self.track("m1", now_ms);
         list.iter()
             .filter(|problem| problem.open)
             .map(|problem| (Check::of(problem), problem.since_ms))
@@ -477,6 +477,20 @@ fn each_lasting_harm_is_listed_with_its_start_through_any_restart_until_it_is_fi
         assert!(Cluster::healthy(3).round(&mut list, LATER_MS).is_empty(), "row {row}");
         Cluster::healthy(3).round(&mut list, LATER_MS + HOUR_MS);
         assert!(list.is_empty(), "row {row}: {list:?}");
+    }
+}
+
+#[test]
+fn a_member_in_a_minority_speaks_only_for_itself_and_offers_no_remedy() {
+    for (voters, reachable) in [(2, 1), (3, 1), (5, 1), (5, 2)] {
+        let mut cluster = Cluster::healthy(voters);
+        (reachable..voters as usize).for_each(|index| cluster.stop(index));
+
+        let list = cluster.track("m1", 1);
+
+        assert!(list[0].cause.starts_with("m1 cannot reach a majority"), "{list:?}");
+        assert_eq!(list[0].command, "folkmoot inspect");
+        assert!(list.iter().all(|problem| problem.remedy.is_empty()), "{list:?}");
     }
 }
 

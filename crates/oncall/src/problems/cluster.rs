@@ -32,7 +32,7 @@ pub async fn with_cluster(
         .unwrap_or_else(|reason| vec![Problem::unchecked(format!("Cannot check the cluster: {reason}"))]);
 
     if list.iter().any(|problem| problem.kind == ProblemKind::Cluster(Check::NoQuorum)) {
-        list.push(Problem::unchecked("Cannot check the applications without a quorum."));
+        list.push(Problem::unchecked("Cannot check the applications through a member that has no quorum."));
     } else {
         list.extend(or_unchecked("Cannot check the applications", applications.await)?);
     }
@@ -58,8 +58,10 @@ async fn of_cluster(
     query_members: impl Future<Output = std::result::Result<Cluster, String>>,
 ) -> std::result::Result<Vec<Problem>, String> {
     let status = match best_status(client).await {
-        // Some versions of etcd show their status only to root. Each user's list has what that user may read.
-        Err(error) if error.kind() == ErrorKind::PermissionDenied => return Ok(Vec::new()),
+        // Some versions of etcd show their status only to root.
+        Err(error) if error.kind() == ErrorKind::PermissionDenied => {
+            return Err("this user may not read its status; log in as a user with the role root".to_owned());
+        }
         status => status.map_err(|error| error.message().to_owned())?,
     };
     if let Some(diagnostics) = status.diagnostics {
