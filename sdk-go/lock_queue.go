@@ -255,7 +255,7 @@ func (w *waiter) readPosition(ctx context.Context) (position, error) {
 func (w *waiter) waitLockDelay(ctx context.Context, lease clientv3.LeaseID) error {
 	var backoff store.Backoff
 	for {
-		left, err := w.session.Store().TimeToLive(ctx, lease)
+		left, _, err := w.session.Store().TimeToLive(ctx, lease)
 		if err == nil && left < 0 {
 			return store.Sleep(ctx, w.queue.lockDelay)
 		}

@@ -48,21 +48,24 @@ const (
 type report struct {
 	health Health
 	reason string
-	by     setter
 }
 
 var shuttingDown = newReport(Draining, "shutting down", byProcess)
 
-// newReport enforces R-16. Every reason passes it, when it is written and when it is read.
-func newReport(health Health, reason string, by setter) report {
-	reason = healthcheck.OneLine(reason)
-	switch {
-	case health == Up:
-		reason = ""
-	case reason == "":
-		reason = defaultReason(health, by)
+// because enforces R-16. Every reason passes it, when it is written and when it is read.
+func (h Health) because(reason string) report {
+	if h == Up {
+		return report{health: Up}
 	}
-	return report{health: health, reason: reason, by: by}
+	return report{health: h, reason: healthcheck.OneLine(reason)}
+}
+
+// newReport also fills in a missing reason.
+func newReport(health Health, reason string, by setter) report {
+	if given := health.because(reason); given.reason != "" {
+		return given
+	}
+	return health.because(defaultReason(health, by))
 }
 
 func defaultReason(health Health, by setter) string {
@@ -82,14 +85,12 @@ func defaultReason(health Health, by setter) string {
 	}
 }
 
-// healthState decides between the three sources of an instance's health: its process, its check and an operator.
+// healthState is the health that a worker reports, which the application or its health check sets.
 type healthState struct {
-	// wanted is the report that the record should have, and sinceMs the start of its health.
+	// wanted is the report that the worker's entry should have, and sinceMs the start of its health.
 	wanted  report
 	sinceMs int64
-	// checked is the last verdict of the health check, if any. It applies again when an operator ends a drain.
-	checked *report
-	// written is the last known health in the store. It is empty before the first write.
+	// written is that entry's last known health. It is empty before the first write.
 	written Health
 }
 
@@ -101,31 +102,7 @@ func (s *healthState) set(wanted report) {
 }
 
 func (s *healthState) setByCheck(verdict report) {
-	s.checked = &verdict
-	isNew := verdict.health != s.wanted.health || verdict.reason != s.wanted.reason
-	if isNew && !s.wanted.health.isDeliberate() {
+	if !s.wanted.health.isDeliberate() {
 		s.set(verdict)
-	}
-}
-
-// adopt takes over the health of the stored record, if an operator has changed it.
-func (s *healthState) adopt(stated Health, sinceMs int64) {
-	isEdited := s.written != "" && s.written != stated
-	// A health that the process has set, and that is not written yet, takes precedence.
-	isPending := s.wanted.by == byProcess && s.wanted.health != s.written
-	if !isEdited || isPending {
-		return
-	}
-	s.written = stated
-
-	// An edit by hand leaves the start of the earlier health in the record.
-	hasOwnStart := sinceMs > s.sinceMs
-	if stated == Up && s.checked != nil {
-		s.set(*s.checked)
-	} else {
-		s.set(newReport(stated, "", byOperator))
-	}
-	if hasOwnStart && s.wanted.health == stated {
-		s.sinceMs = sinceMs
 	}
 }

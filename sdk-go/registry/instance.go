@@ -10,7 +10,7 @@ import (
 
 const defaultWeight = 100
 
-// Instance is one process of a service. Its JSON is the metadata of the stored record.
+// Instance is one server of a service, with all its workers. Its JSON is part of the metadata of the stored record.
 type Instance struct {
 	// ID is unique within the service.
 	ID        string `json:"id"`

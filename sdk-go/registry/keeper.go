@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"slices"
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -14,8 +15,6 @@ import (
 
 const (
 	deregisterTimeout = 4 * time.Second
-	// reasonInterval is the shortest time between two writes that change only the reason.
-	reasonInterval = time.Minute
 	// earlierLeasesMax bounds the leases that wait for their revocation. Further ones expire by themselves.
 	earlierLeasesMax = 16
 )
@@ -24,40 +23,48 @@ const (
 type keeper struct {
 	*Registration
 	*settings
-	prefix string
+	upkeep
+	writer *recordWriter
+
 	// epoch counts the sessions in which the record was written.
 	epoch    uint64
 	retryLog store.RetryLog
-	// reasonDue is the earliest time for a write that changes only the reason.
-	reasonDue time.Time
 
 	// tenure is nil without a session.
 	tenure *tenure
 	// earlierLeases may still hold the record. To revoke one before it has moved would remove a live instance.
 	earlierLeases []clientv3.LeaseID
-	// renewals has a function for each earlier lease that is kept alive, which ends that.
-	renewals []context.CancelFunc
-	// unconfirmed has the start of each health that a write without a response may have stored.
-	unconfirmed map[Health]int64
+	// renewals has the leases that are kept alive until the record has moved, each with the function that ends that.
+	renewals map[clientv3.LeaseID]context.CancelFunc
 }
 
-// tenure is the state of the record within one session.
+// tenure is one session of a registration.
 type tenure struct {
-	session *store.Session
-	// revision is the last known modification of the key, or 0 if it counts as absent.
-	revision   int64
+	session    *store.Session
 	wasWritten bool
-	wasDeleted bool
 }
 
-func (k *keeper) name() string { return k.instance.Service + "/" + k.instance.ID }
-func (k *keeper) key() string  { return k.prefix + k.name() }
+func (r Registry) newKeeper(registration *Registration, chosen *settings) *keeper {
+	state := workerState{
+		layout: r.layout,
+		own:    newWorker(),
+		last:   sharedRecord{instance: *chosen.instance, name: r.store.InstanceID().Text},
+		dead:   map[clientv3.LeaseID]bool{},
+	}
+	return &keeper{
+		Registration: registration,
+		settings:     chosen,
+		writer:       &recordWriter{workerState: state, store: r.store},
+		renewals:     map[clientv3.LeaseID]context.CancelFunc{},
+	}
+}
+
+func (k *keeper) name() string { return k.instance.Service + "/" + k.writer.last.instance.ID }
 
 // start runs the keeper. The channel receives the result of Register.
 func (k *keeper) start() <-chan error {
 	life, stop := context.WithCancelCause(k.store.Context())
 	k.stop = stop
-	k.unconfirmed = map[Health]int64{}
 	begun := make(chan error, 1)
 
 	isRunning := k.store.Go(func(clientLife context.Context) {
@@ -65,7 +72,11 @@ func (k *keeper) start() <-chan error {
 		defer removeHook()
 
 		err := k.begin(life)
-		k.id = k.instance.ID
+		k.id = k.writer.last.instance.ID
+		if k.onConflict == Suffix {
+			// A caller that has asked for a suffix relies on the id, so it no longer changes.
+			k.ids = []string{k.id}
+		}
 		begun <- err
 		if err == nil {
 			k.store.Go(func(context.Context) { k.runChecks(life) })
@@ -99,9 +110,10 @@ func (k *keeper) begin(ctx context.Context) error {
 	}
 
 	if k.onConflict == Suffix {
-		// The caller receives the id now, so it must be free later. The attempt may have put a record under the old one.
+		// It's unknown which ids are free, so take the one with the whole address. The attempt may have put a record
+		// under another.
 		k.leaveSession()
-		k.addSuffix()
+		k.writer.last.instance.ID = k.ids[len(k.ids)-1]
 	}
 	k.store.Logger().Warn("instance not registered yet, retrying in the background", "name", k.name(), "error", err)
 	return nil
@@ -141,7 +153,12 @@ func (k *keeper) run(ctx context.Context) {
 
 func (k *keeper) registerAgain(ctx context.Context) error {
 	before := k.epoch
+	earlierName := k.name()
 	err := k.register(ctx, Fail)
+	if k.name() != earlierName {
+		k.store.Logger().Warn("id changed, because another instance had taken it", "name", k.name(), "earlier_name", earlierName)
+	}
+
 	// The last place in the queue is for a conflict.
 	if k.epoch > before && len(k.events) < eventsMax {
 		k.events <- RegistrationEvent{Kind: Reregistered, Epoch: k.epoch}
@@ -151,9 +168,12 @@ func (k *keeper) registerAgain(ctx context.Context) error {
 
 // register writes the record with a live session.
 func (k *keeper) register(ctx context.Context, onConflict OnConflict) error {
-	if k.tenure == nil || k.tenure.session.Check() != nil {
-		k.renewLostLease(ctx)
+	if k.tenure != nil && k.tenure.session.Check() != nil {
+		// The lease outlives its session if the store was down, and a full store grants no other.
+		k.renew(ctx, k.tenure.session.Lease(), k.tenure.session.TTL())
 		k.leaveSession()
+	}
+	if k.tenure == nil {
 		session, err := k.store.OpenSession(ctx, store.SessionOptions{
 			TTL:             k.ttl,
 			AllowShortTTL:   true,
@@ -166,29 +186,40 @@ func (k *keeper) register(ctx context.Context, onConflict OnConflict) error {
 		k.tenure = &tenure{session: session}
 	}
 
-	if err := k.write(ctx, onConflict); err != nil {
+	k.applyWanted()
+	if k.tenure.wasWritten {
+		// The watch has ended, and the last write may have been applied without a response.
+		if err := k.writer.read(ctx); err != nil {
+			return k.tenure.session.OrLost(err)
+		}
+		return k.afterWrite(ctx, k.writer.write(ctx, Fail))
+	}
+
+	if err := k.afterWrite(ctx, k.writer.join(ctx, k.tenure.session.Lease(), k.ids, onConflict)); err != nil {
 		return err
 	}
-	if !k.tenure.wasWritten {
-		k.tenure.wasWritten = true
-		k.tenure.session.Hold("session of the registration", k.name())
-		k.epoch++
-		k.retryLog.Succeeded()
-		k.revokeEarlierLeases()
-	}
+	k.tenure.wasWritten = true
+	k.tenure.session.Hold("session of the registration", k.name())
+	k.epoch++
+	k.revokeEarlierLeases()
 	return nil
 }
 
-// renewLostLease keeps the record alive until it has moved, or until ctx ends. The lease outlives its session if the
-// store was down, and a full store grants no other.
-func (k *keeper) renewLostLease(ctx context.Context) {
-	if k.tenure == nil || len(k.renewals) >= earlierLeasesMax {
+// renew keeps a lease alive until the record has moved, or until ctx ends.
+func (k *keeper) renew(ctx context.Context, lease clientv3.LeaseID, ttl time.Duration) {
+	if k.renewals[lease] != nil || len(k.renewals) >= earlierLeasesMax {
 		return
 	}
-	lost := k.tenure.session
 	ctx, cancel := context.WithCancel(ctx)
-	k.renewals = append(k.renewals, cancel)
-	k.store.Go(func(context.Context) { k.store.Renew(ctx, lost.Lease(), lost.TTL()) })
+	k.renewals[lease] = cancel
+	k.store.Go(func(context.Context) { k.store.Renew(ctx, lease, ttl) })
+}
+
+func (k *keeper) stopRenewals() {
+	for _, cancel := range k.renewals {
+		cancel()
+	}
+	clear(k.renewals)
 }
 
 func (k *keeper) leaveSession() {
@@ -203,72 +234,10 @@ func (k *keeper) leaveSession() {
 }
 
 func (k *keeper) revokeEarlierLeases() {
-	for _, cancel := range k.renewals {
-		cancel()
-	}
-	k.renewals = nil
-
 	for _, lease := range k.earlierLeases {
 		k.store.Abandon(lease)
 	}
 	k.earlierLeases = nil
-}
-
-// keep writes each new health and repairs each edit of the record, until it meets an error.
-func (k *keeper) keep(ctx context.Context) error {
-	view, err := k.store.OpenView(ctx, store.Key(k.key()), nil)
-	if err != nil {
-		return err
-	}
-	defer view.Close()
-
-	for {
-		if err := k.awaitDifference(ctx, view); err != nil {
-			return err
-		}
-		if err := k.write(ctx, Fail); err != nil {
-			return err
-		}
-		k.retryLog.Succeeded()
-	}
-}
-
-// awaitDifference returns nil when the record needs a write.
-func (k *keeper) awaitDifference(ctx context.Context, view *store.View) error {
-	session := k.tenure.session
-	for {
-		_, hasEvent, err := view.Poll()
-		if err := cmp.Or(ctx.Err(), session.Check(), err); err != nil {
-			return err
-		}
-		if hasEvent {
-			continue
-		}
-
-		// A view that is behind the last write shows no edit.
-		if view.Revision() > k.tenure.revision && view.Get(k.key()).GetModRevision() != k.tenure.revision {
-			return nil
-		}
-		state, changed := k.state()
-		if state.wanted.health != k.instance.Health || state.sinceMs != k.instance.SinceMs {
-			k.reasonDue = time.Time{}
-			return nil
-		}
-		var reasonIsDue <-chan time.Time
-		if state.wanted.reason != k.instance.Reason {
-			reasonIsDue = time.After(time.Until(k.reasonDue))
-		}
-
-		select {
-		case <-reasonIsDue:
-			k.reasonDue = time.Now().Add(reasonInterval)
-			return nil
-		case <-changed:
-		case <-view.Ready():
-		case <-session.Context().Done():
-		case <-ctx.Done():
-		}
-	}
 }
 
 func (k *keeper) runChecks(ctx context.Context) {
@@ -288,7 +257,7 @@ func (k *keeper) runChecks(ctx context.Context) {
 	k.checker.runner.AwaitOpenCall(patience)
 }
 
-// deregister removes the record and the leases. cause is that of the registration's end.
+// deregister leaves the record and revokes the leases. cause is the reason for the registration's end.
 func (k *keeper) deregister(ctx context.Context, cause error) error {
 	ctx, cancel := context.WithTimeout(ctx, deregisterTimeout)
 	defer cancel()
@@ -296,39 +265,29 @@ func (k *keeper) deregister(ctx context.Context, cause error) error {
 	leases := k.earlierLeases
 	if k.tenure != nil {
 		leases = append(leases, k.tenure.session.Lease())
-		// A keepalive after the revocation would be logged as a loss.
-		k.tenure.session.Detach()
 	}
-	hasLastState := k.setLastState(cause)
+	if len(leases) == 0 {
+		return nil
+	}
 
-	var firstError error
+	w := k.writer
+	firstError := w.leave(ctx, cause)
+	// A keepalive after the revocation would be logged as a loss.
+	k.leaveSession()
+
+	// If the record may still have one of these leases, a sibling takes it over before that expires.
+	mayHoldRecord := firstError != nil || slices.Contains(leases, leaseOf(w.stored))
+	if mayHoldRecord && len(w.siblings().workers) > 0 {
+		return firstError
+	}
+
 	for _, lease := range leases {
-		removeError := k.remove(ctx, lease, hasLastState)
 		// The revocation also stops a write that is still on its way.
-		_, revokeError := k.store.Revoke(ctx, lease)
-		if revokeError != nil {
+		_, err := k.store.Revoke(ctx, lease)
+		if err != nil {
 			k.store.Abandon(lease)
 		}
-		firstError = cmp.Or(firstError, removeError, revokeError)
+		firstError = cmp.Or(firstError, err)
 	}
 	return firstError
-}
-
-// setLastState reports whether a write must precede the deletion: the last record is Down exactly after a crash.
-func (k *keeper) setLastState(cause error) bool {
-	state, _ := k.state()
-	failure, hasCrashed := errors.AsType[crash](cause)
-	isPausedByOperator := state.wanted.health.isDeliberate() && state.wanted.by == byOperator
-	_, mayBeDown := k.unconfirmed[Down]
-
-	switch {
-	case hasCrashed && !isPausedByOperator:
-		state.set(failure.report)
-	case state.written == Down || mayBeDown:
-		state.set(shuttingDown)
-	default:
-		return false
-	}
-	k.instance.setReport(state.wanted, state.sinceMs)
-	return true
 }

@@ -12,14 +12,15 @@ import (
 // The limits of a record. A registration beyond them fails, and a reader skips such a record.
 const (
 	recordBytesMax = 64 << 10
-	// A writer leaves room for a longer health with its reason, and for a suffix of the id.
+	// A writer leaves room for a longer health with its reason, a suffix of the id, and the first worker.
 	writtenBytesMax = 63 << 10
 	keyBytesMax     = 1 << 10
 	// The length of a namespace, a service and an id.
 	nameBytesMax = 255
 	// The number of tags, of attributes and of ports.
-	labelsMax = 256
-	checksMax = 32
+	labelsMax  = 256
+	checksMax  = 32
+	workersMax = 256
 	// The number of objects and lists in a record, and of their elements.
 	containersMax = 64
 	elementsMax   = 1024
@@ -122,8 +123,18 @@ func checkWritten(instance *Instance) error {
 		instance.Health.check(),
 		checkDecoded(instance),
 		atMost("namespace_bytes", len(instance.Namespace), nameBytesMax),
-		atMost("bytes", len(encodeRecord(instance)), writtenBytesMax),
+		atMost("bytes", len(sharedRecord{instance: *instance}.encode()), writtenBytesMax),
 	)
+}
+
+// checkShared fails unless readers will still accept a record with all its workers.
+func checkShared(record sharedRecord) error {
+	value := []byte(record.encode())
+	if len(record.workers) > workersMax || len(value) > recordBytesMax || hasTooManyParts(value) {
+		return invalid("instance has too many workers for its record, use fewer workers or labels "+
+			"workers=%d limit=%d bytes=%d", len(record.workers), workersMax, len(value))
+	}
+	return nil
 }
 
 // freeTexts returns the fields that turn any JSON into a text, which can be longer than that JSON.

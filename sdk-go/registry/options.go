@@ -5,7 +5,8 @@ import (
 	"time"
 )
 
-// OnConflict is the action if another instance is registered under the same id.
+// OnConflict is the action if another instance is registered under the same id. A registration with the same id and the
+// same address is no conflict: it joins that instance as another worker.
 type OnConflict int
 
 const (
@@ -13,7 +14,7 @@ const (
 	Fail OnConflict = iota
 	// Takeover replaces the other instance.
 	Takeover
-	// Suffix adds a random suffix to the id.
+	// Suffix adds the port to the id, or the host and the port if that id is taken too.
 	Suffix
 )
 
@@ -25,6 +26,8 @@ type settings struct {
 	ttl        time.Duration
 	onConflict OnConflict
 	checker    *checker
+	// ids are the ids that the instance may have, the preferred one first.
+	ids []string
 }
 
 func (s *settings) apply(options []Option) error {
@@ -46,7 +49,8 @@ func (s *settings) apply(options []Option) error {
 	return nil
 }
 
-// WithID sets the id within the service. By default, each registration generates one.
+// WithID sets the id within the service. The default is [folkmoot.Client.InstanceID]. If that was generated and another
+// address has it, it gets a [Suffix], whatever the action for a conflict.
 func WithID(id string) Option {
 	return func(s *settings) { s.instance.ID = id }
 }

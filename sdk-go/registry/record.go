@@ -12,20 +12,6 @@ import (
 
 const recordVersion = 1
 
-// encodeRecord returns the value of an instance's key, in the format of etcd's naming package.
-func encodeRecord(instance *Instance) string {
-	type metadata struct {
-		V int `json:"v"`
-		*Instance
-	}
-	type record struct {
-		Op       int
-		Addr     string
-		Metadata metadata
-	}
-	return jsonText(record{Addr: instance.Addr(), Metadata: metadata{V: recordVersion, Instance: instance}})
-}
-
 // decodeRecord returns an instance without the names that its key holds, or nil if its host cannot be called.
 // Other clients store metadata in their own formats, so each field is read on its own (R-7).
 func decodeRecord(value []byte) *Instance {

@@ -4,8 +4,8 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"iter"
-	"strings"
 	"sync"
 	"time"
 
@@ -64,6 +64,9 @@ func (c crash) Error() string { return c.reason }
 // call. If the store is unavailable, Register succeeds after the request timeout, with a warning in the log. The
 // instance is then registered when the store is back and its id is free.
 //
+// Registrations with the same service, id and address are the workers of one instance. It has the best health that any
+// of them reports, and stays registered until the last one ends.
+//
 // It fails with [folkmoot.ErrAlreadyRegistered] if another instance has the id, and with
 // [folkmoot.ErrInvalidArgument] for an address such as ":80" or "0.0.0.0:80".
 func (r Registry) Register(ctx context.Context, service, addr string, options ...Option) (*Registration, error) {
@@ -82,13 +85,13 @@ func (r Registry) Register(ctx context.Context, service, addr string, options ..
 	if chosen.checker != nil && chosen.instance.Health == Up {
 		registration.health.setByCheck(chosen.checker.run(ctx))
 	}
+	chosen.instance.setReport(registration.health.wanted, registration.health.sinceMs)
 	if ctx.Err() != nil {
 		return nil, store.ContextError(ctx)
 	}
 
-	k := &keeper{Registration: registration, settings: chosen, prefix: r.layout.prefix}
 	select {
-	case err = <-k.start():
+	case err = <-r.newKeeper(registration, chosen).start():
 	case <-ctx.Done():
 		err = store.ContextError(ctx)
 	}
@@ -113,8 +116,19 @@ func (r Registry) settingsOf(service, addr string, options []Option) (*settings,
 	instance.Namespace = r.layout.namespace
 	instance.Service = service
 	instance.Incarnation = uniqueName()
-	instance.ID = cmp.Or(instance.ID, strings.ToLower(instance.Incarnation))
 	instance.TTLSeconds = uint64(chosen.ttl / time.Second)
+
+	name := r.store.InstanceID()
+	hasGeneratedID := instance.ID == "" && !name.IsChosen
+	instance.ID = cmp.Or(instance.ID, name.Text)
+	chosen.ids = []string{instance.ID}
+	if hasGeneratedID || chosen.onConflict == Suffix {
+		// A suffix depends only on the address, so all workers arrive at the same id, also after a restart.
+		withPort := fmt.Sprintf("%s-%d", instance.ID, instance.Port)
+		withAddress := fmt.Sprintf("%s-%s-%d", instance.ID, instance.Host, instance.Port)
+		chosen.ids = append(chosen.ids, withPort, withAddress)
+	}
+
 	return chosen, cmp.Or(
 		checkNewName("namespace", instance.Namespace),
 		checkNewName("service", instance.Service),
@@ -130,7 +144,8 @@ func (r *Registration) ID() string {
 	return r.id
 }
 
-// SetHealth sets the health, which is then written in the background. It fails only for an unknown health.
+// SetHealth reports this worker's health, which is then written in the background. An operator's status takes
+// precedence. It fails only for an unknown health.
 //
 // Every reader of the service sees the reason, so it must not contain a secret. It is cut to one line of 120 bytes.
 // While the health stays the same, a new reason is written at most once a minute.
@@ -146,10 +161,7 @@ func (r *Registration) SetHealth(health Health, reason string) error {
 }
 
 func (r *Registration) setByProcess(wanted report) {
-	r.update(func(state *healthState) {
-		state.set(wanted)
-		state.checked = nil
-	})
+	r.update(func(state *healthState) { state.set(wanted) })
 }
 
 // Events yields the events until ctx or the registration ends. Each event goes to one reader, and up to 64 wait for it.
@@ -169,7 +181,7 @@ func (r *Registration) Events(ctx context.Context) iter.Seq[RegistrationEvent] {
 }
 
 // Drain marks the instance as [Draining], and waits for grace, so that callers stop sending calls. Afterwards, stop the
-// server and call [Registration.Deregister].
+// server and call [Registration.Deregister]. An instance with several workers drains once all of them do.
 //
 // It first waits up to grace for the store's confirmation, so it takes at most twice that time. It fails only if ctx
 // ends, and the instance then stays draining. Do not pass the context that the signal to stop has cancelled.
@@ -208,7 +220,7 @@ func (r *Registration) awaitDrained(ctx context.Context, timeout time.Duration) 
 	}
 }
 
-// Deregister removes the instance. This counts as an orderly end, even if it was [Down].
+// Deregister removes this worker, and with the last one the instance. This counts as an orderly end, even if it was [Down].
 //
 // It waits for the store for up to 4 s. An outage is only logged, because the record expires with its lease. If ctx
 // ends first, the removal continues in the background.

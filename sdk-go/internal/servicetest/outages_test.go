@@ -137,7 +137,7 @@ func (o outage) run(t *testing.T) {
 
 	var registrations []*registry.Registration
 	for index := range o.instances {
-		registration, err := connect().Register(f.ctx, service, "h:1", registry.WithTTL(o.ttl))
+		registration, err := connect().Register(f.ctx, service, fmt.Sprint("h:", index+1), registry.WithTTL(o.ttl))
 		f.ok(err)
 		registrations = append(registrations, registration)
 		f.registerWithNaming(way, index, o.ttl)
@@ -193,6 +193,30 @@ func (f *fixture) creations() []int64 {
 	return revisions
 }
 
+// fillStore makes the store refuse puts and new leases. awaitTTL returns once ttl has passed on the store's clock.
+func (f *fixture) fillStore(ttl time.Duration) (awaitTTL, freeSpace func()) {
+	etcd, err := clientv3.New(clientv3.Config{Endpoints: []string{f.store.Endpoint()}, Logger: zap.NewNop()})
+	f.ok(err)
+	f.Cleanup(func() { etcd.Close() })
+	alarm := func(action pb.AlarmRequest_AlarmAction) {
+		request := &pb.AlarmRequest{Action: action, MemberID: 1, Alarm: pb.AlarmType_NOSPACE}
+		_, err := pb.NewMaintenanceClient(etcd.ActiveConnection()).Alarm(f.ctx, request)
+		f.ok(err)
+	}
+
+	unrenewed, err := etcd.Grant(f.ctx, int64(ttl.Seconds())+1)
+	f.ok(err)
+	awaitTTL = func() {
+		f.await("the end of the TTL", func() bool {
+			remaining, err := etcd.TimeToLive(f.ctx, unrenewed.ID)
+			return err == nil && remaining.TTL < 0
+		})
+	}
+
+	alarm(pb.AlarmRequest_ACTIVATE)
+	return awaitTTL, func() { alarm(pb.AlarmRequest_DEACTIVATE) }
+}
+
 func TestR2_ARecordKeepsItsOldLeaseWhileTheStoreIsFull(t *testing.T) {
 	const ttl = 3 * time.Second
 	f := newFixture(t)
@@ -200,31 +224,16 @@ func TestR2_ARecordKeepsItsOldLeaseWhileTheStoreIsFull(t *testing.T) {
 	leaving := f.register("leaving", "h:2", registry.WithTTL(ttl))
 	before := f.record("staying")
 
-	etcd, err := clientv3.New(clientv3.Config{Endpoints: []string{f.store.Endpoint()}, Logger: zap.NewNop()})
-	f.ok(err)
-	defer etcd.Close()
-	alarm := func(action pb.AlarmRequest_AlarmAction) {
-		request := &pb.AlarmRequest{Action: action, MemberID: 1, Alarm: pb.AlarmType_NOSPACE}
-		_, err := pb.NewMaintenanceClient(etcd.ActiveConnection()).Alarm(f.ctx, request)
-		f.ok(err)
-	}
-	// This lease is not renewed, so its end shows that the TTL of the records has passed.
-	control, err := etcd.Grant(f.ctx, int64(ttl.Seconds())+1)
-	f.ok(err)
-
-	alarm(pb.AlarmRequest_ACTIVATE)
+	awaitTTL, freeSpace := f.fillStore(ttl)
 	f.store.Stop()
 	time.Sleep(ttl)
 	f.store.Start()
-	f.await("the end of the TTL", func() bool {
-		remaining, err := etcd.TimeToLive(f.ctx, control.ID)
-		return err == nil && remaining.TTL < 0
-	})
+	awaitTTL()
 	f.equal(f.count(keyPrefix), 2)
 	f.ok(leaving.Deregister(f.ctx))
 	f.equal(f.count(keyPrefix), 1)
 
-	alarm(pb.AlarmRequest_DEACTIVATE)
+	freeSpace()
 	f.await("a new lease", func() bool { return f.record("staying").GetLease() != before.Lease })
 	f.equal(f.creations(), []int64{before.CreateRevision})
 }

@@ -239,14 +239,18 @@ func runChild() {
 	io.Copy(io.Discard, os.Stdin)
 }
 
-func (f *fixture) registerAndKill(id string, variables ...string) {
+func (f *fixture) startChild(id string, variables ...string) *exec.Cmd {
 	child := exec.CommandContext(f.ctx, os.Args[0])
 	child.Env = append(variables, childVariable+"="+id, "FOLKMOOT_ENDPOINTS="+f.store.Endpoint())
 	child.Stderr = os.Stderr
 	_, err := child.StdinPipe()
 	f.ok(err)
 	f.ok(child.Start())
+	return child
+}
 
+func (f *fixture) registerAndKill(id string, variables ...string) {
+	child := f.startChild(id, variables...)
 	f.await("the registration", func() bool { return f.record(id) != nil })
 	f.ok(child.Process.Kill())
 	child.Wait()

@@ -76,13 +76,22 @@ func (s *Store) Renew(ctx context.Context, lease clientv3.LeaseID, ttl time.Dura
 	}
 }
 
-// TimeToLive returns the time until a lease expires. It is negative if the lease does not exist.
-func (s *Store) TimeToLive(ctx context.Context, lease clientv3.LeaseID) (time.Duration, error) {
+// RenewOnce sends one keepalive for a lease that the caller has read from the store, and reports whether it worked.
+func (s *Store) RenewOnce(ctx context.Context, lease clientv3.LeaseID) bool {
+	ctx, cancel := context.WithTimeout(ctx, s.RequestTimeout())
+	defer cancel()
+	m, _ := s.pool.pick(nil)
+	remaining, isAnswered := s.keepAliveOnce(ctx, m, lease)
+	return isAnswered && remaining > 0
+}
+
+// TimeToLive returns the time until a lease expires, and its full TTL. The former is negative if it does not exist.
+func (s *Store) TimeToLive(ctx context.Context, lease clientv3.LeaseID) (remaining, granted time.Duration, err error) {
 	var response pb.LeaseTimeToLiveResponse
 	c := call{method: pb.Lease_LeaseTimeToLive_FullMethodName}
-	err := s.invoke(ctx, c, &pb.LeaseTimeToLiveRequest{ID: int64(lease)}, &response)
+	err = s.invoke(ctx, c, &pb.LeaseTimeToLiveRequest{ID: int64(lease)}, &response)
 	if CodeOf(err) == LeaseNotFound {
-		return -time.Second, nil
+		return -time.Second, 0, nil
 	}
-	return seconds(response.TTL), err
+	return seconds(response.TTL), seconds(response.GrantedTTL), err
 }

@@ -1,0 +1,99 @@
+package servicetest
+
+import (
+	"errors"
+	"runtime"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	folkmoot "github.com/folkmoot/folkmoot/sdk-go"
+	"github.com/folkmoot/folkmoot/sdk-go/registry"
+)
+
+// inParallel runs an action count times at once.
+func (f *fixture) inParallel(count int, action func(index int) error) {
+	f.Helper()
+	errs := make([]error, count)
+	var running sync.WaitGroup
+	for index := range count {
+		running.Go(func() { errs[index] = action(index) })
+	}
+	running.Wait()
+	f.ok(errors.Join(errs...))
+}
+
+func TestR19_CallersSeeNoChangeWhileAllWorkersAreReplaced(t *testing.T) {
+	const count = 8
+	f := newFixture(t)
+	subscription := f.subscribe()
+	workers := make([]*registry.Registration, count)
+	start := func(index int) (err error) {
+		workers[index], err = f.services.Register(f.ctx, service, "h:1")
+		return err
+	}
+
+	f.inParallel(count, start)
+	f.inParallel(count, func(index int) error {
+		old := workers[index]
+		return errors.Join(start(index), old.Drain(f.ctx, pollInterval), old.Fail(f.ctx, "crashed"))
+	})
+	f.equal(strings.Count(string(f.record(f.client.InstanceID()).Value), "@"), count)
+	f.inParallel(count, func(index int) error { return workers[index].Deregister(f.ctx) })
+
+	f.equal(f.count(keyPrefix), 0)
+	f.register("next", "h:2")
+	f.equal(len(f.next(subscription).Added), 1)
+	f.equal(len(f.next(subscription).Removed), 1)
+	f.equal(f.next(subscription).Added[0].ID, "next")
+}
+
+func TestR19_AKilledWorkerIsRemovedBeforeItIsReaped(t *testing.T) {
+	if runtime.GOOS != "linux" {
+		t.Skip("only Linux shows zombies")
+	}
+	f := newFixture(t)
+	f.register("a", "h:1", registry.WithHealth(registry.Starting))
+	// Its lease outlasts the test.
+	child := f.startChild("a", "FOLKMOOT_BIND_LEASES=none")
+	f.Cleanup(func() { child.Wait() })
+	f.awaitReason("")
+
+	f.ok(child.Process.Kill())
+	f.awaitReason("not ready yet")
+}
+
+func TestR19_TheRecordOutlivesItsHolderWhileTheStoreIsFull(t *testing.T) {
+	const ttl = 6 * time.Second
+	f := newFixture(t)
+	f.register("a", "h:1", registry.WithTTL(ttl/2))
+	holder := f.register("a", "h:1", registry.WithTTL(ttl))
+	before := f.record("a")
+
+	awaitTTL, freeSpace := f.fillStore(ttl)
+	f.ok(holder.Deregister(f.ctx))
+	awaitTTL()
+	f.equal(f.count(keyPrefix), 1)
+
+	freeSpace()
+	f.await("the takeover", func() bool { return f.record("a").GetLease() != before.Lease })
+	f.equal(f.creations(), []int64{before.CreateRevision})
+}
+
+func TestR1_R20_OnlyAGeneratedIDGetsASuffixAndKeepsItWhileDrained(t *testing.T) {
+	f := newFixture(t)
+	id := f.client.InstanceID()
+	plain := f.register("", "h:1")
+	drained := f.register("", "h:2")
+	f.equal([]string{plain.ID(), drained.ID(), f.register("", "g:2").ID()}, []string{id, id + "-2", id + "-g-2"})
+
+	_, err := registry.New(f.connect(folkmoot.WithInstanceID(id)), namespace).Register(f.ctx, service, "h:3")
+	f.failsWith(err, folkmoot.ErrAlreadyRegistered)
+
+	f.edit(drained.ID(), `"UP"`, `"DRAINING"`)
+	f.await("the note", func() bool { return f.count(".folkmoot/recipes/"+keyPrefix) == 1 })
+	f.ok(errors.Join(plain.Deregister(f.ctx), drained.Deregister(f.ctx)))
+	f.equal(f.register("", "h:2").ID(), drained.ID())
+	f.equal(f.resolve()[0].Health, registry.Draining)
+}
