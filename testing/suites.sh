@@ -38,6 +38,10 @@ SLOW_UNIT_TESTS='(package(/^folkmoot-(bench|chaos|checkers|sim)$/) | binary(serv
   | test(a_tenant_within_an_equal_share_loses_nothing))'
 SLOW_DEADLINE_TESTS='test(/sequences_of_recoveries|a_tenth_of_many_readers|full_disk::the_documented_steps|a_blocked_runtime_is/)'
 
+# The Go tests and shared scenarios that run in the second tier, because they wait for real health checks or drains.
+SLOW_GO_TESTS='WorkThatIgnoresItsContextIsReplaced|^TestExample'
+SLOW_SCENARIOS='registry/a-frozen-worker-leaves-no-gap|election/an-unhealthy-leader-resigns'
+
 # Filters for the Rust tests that only run nightly.
 DIFFERENTIAL_CONTROLS='binary_id(folkmoot-differential::against_etcd)'
 LARGE_TESTS='(test(with_ten_thousand_waiters) | test(one_report_after_a_long_outage))'
@@ -86,6 +90,7 @@ operations_test() { e2e_python -m pytest -q -m 'not nightly' --durations=5 "$@";
 operations_nightly() { SDK_PYTHON=$SDK_PYTHON e2e_python -m pytest -v -s -m nightly "$@"; }
 discovery_test() { discovery_python -m pytest -q -m 'not nightly' "$@"; }
 discovery_nightly() { NIGHTLY=1 discovery_python -m pytest -v "$@"; }
+frameworks_test() { ETCD=$(newest_etcd) PATH=$PATH:/usr/sbin examples_python -m pytest ../testing/e2e/frameworks "$@"; }
 recipes_nightly() { recipes_python -m pytest -v -s -m nightly "$@"; }
 
 # Compares SEEDS seeds with the newest etcd. A third as many each have users, use the JSON gateway, or run against the
@@ -142,5 +147,11 @@ scenarios() {
       --jobs "$JOBS" --store "$store" --report "$REPORTS/${1%% *}-${store%%=*}.json" "${@:2}"
   done
 }
+
+scenario_ids() {
+  printf '%s\n' testing/conformance/{scenarios,must-fail}/*/*.yaml | cut -d / -f 4- | sed 's/\.yaml$//' | LC_ALL=C sort
+}
+fast_scenario_ids() { scenario_ids | grep -Ev "$SLOW_SCENARIOS"; }
+slow_scenario_ids() { scenario_ids | grep -E "$SLOW_SCENARIOS"; }
 
 compare_sdks() { with_binary with_library "$BIN/folkmoot-parity" --java-arguments "$JVM/arguments" check "$@"; }
