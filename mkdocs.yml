@@ -22,7 +22,10 @@ nav:
           - All languages: languages.md
           - Rust: ../sdk-rust/README.md
           - Python: ../sdk-python/README.md
+          - FastAPI and Django: python-services.md
           - Node: ../sdk-node/README.md
+          - Fastify, Express and NestJS: node-services.md
+          - Python and Node with etcd: keep-etcd.md
           - Go: ../sdk-go/README.md
           - Java and Kotlin: ../sdk-jvm/README.md
           - Spring Boot: spring.md
