@@ -83,7 +83,7 @@ class Program:
         self.lines: list[str] = []
         self.ended = False
         # After SIGTERM, the JVM exits with 128 + the signal number, even if it shut down cleanly.
-        self._clean_status = 128 + signal.SIGTERM if "java" in command else 0
+        self.clean_status = 128 + signal.SIGTERM if "java" in command else 0
         self._stage = stage
         self._read = 0
         self.process = subprocess.Popen(
@@ -147,7 +147,7 @@ class Program:
             self._reader.join()
             raise AssertionError(f"{self.name} did not exit: {self.lines}") from None
         self._reader.join()
-        assert code == self._clean_status, f"{self.name} exited with status {code}: {self.lines}"
+        assert code == self.clean_status, f"{self.name} exited with status {code}: {self.lines}"
 
     def pause(self) -> None:
         """Pause the process."""

@@ -6,12 +6,28 @@ import http.client
 import importlib.util
 import json
 import os
+import signal
 import socket
 import sys
 import time
 from contextlib import closing, suppress
 
-from stage import ALL_LANGUAGES, HERE, PATIENCE, Program, Stage, go, java, node, python, ruby, rust
+from folkmoot import Health
+
+from stage import (
+    ALL_LANGUAGES,
+    HERE,
+    PATIENCE,
+    START_PATIENCE,
+    Program,
+    Stage,
+    go,
+    java,
+    node,
+    python,
+    ruby,
+    rust,
+)
 
 _spec = importlib.util.spec_from_file_location("load", HERE / "gateway/load.py")
 assert _spec is not None
@@ -44,13 +60,31 @@ def status(url: str, path: str) -> int | None:
 def play(stage: Stage) -> None:
     """Restart all backends in turn, and then kill two, under load. No request may fail."""
 
+    def incarnations(name: str) -> set[str]:
+        instances = stage.client.registry("example").resolve("greeter")
+        return {each.incarnation for each in instances if each.id == name and each.health is Health.UP}
+
     def start(name: str) -> Program:
         kind, arguments = name.split("-")[0], [stage.endpoints, name]
+        # Killed backends must stay listed, as after the failure of their machine, to show the retries.
+        variables = ["FOLKMOOT_BIND_LEASES=none"]
         if kind == "spring":
             arguments = [f"--folkmoot.endpoints={stage.endpoints}", f"--greeter.name={name}"]
-        # Killed backends must stay listed, as after the failure of their machine, to show the retries.
-        backend = stage.start(name, ["env", "FOLKMOOT_BIND_LEASES=none", *COMMANDS[kind], *arguments])
-        backend.expect("^registered")
+        elif kind in ("python", "fastify"):
+            arguments = []
+            variables += [f"FOLKMOOT_ENDPOINTS={stage.endpoints}", f"FOLKMOOT_INSTANCE_ID={name}"]
+
+        killed = incarnations(name)
+        backend = stage.start(name, ["env", *variables, *COMMANDS[kind], *arguments])
+        if kind == "python":
+            # After a clean shutdown, uvicorn raises the signal again.
+            backend.clean_status = -signal.SIGTERM
+
+        deadline = time.monotonic() + START_PATIENCE
+        while not incarnations(name) - killed:
+            assert not backend.ended, f"{name} has exited: {backend.lines}"
+            assert time.monotonic() < deadline, f"{name} has not registered: {backend.lines}"
+            time.sleep(0.05)
         return backend
 
     def put(name: str, lease: int = 0, **fields: object) -> None:
