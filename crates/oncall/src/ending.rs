@@ -1,15 +1,15 @@
 //! Tells a crash from an orderly end. Problems and the timeline share this rule.
 
 use bytes::Bytes;
-use folkmoot_client::recipes::decode::stalled_since_ms;
-use folkmoot_client::recipes::registry::{self, Health, Instance};
+use folkmoot_client::recipes::decode::{ElectionRecord, Process};
+use folkmoot_client::recipes::registry::{self, Health, Instance, Record};
 use folkmoot_client::{KeyChange, KeyValue};
 
 /// Stands for the lease of an earlier record, which the history omits. Without one, the record would read as down.
 const ANY_LEASE: i64 = 1;
 
 /// Longest reason of a leader's failure that is shown.
-pub(crate) const LEADER_REASON_BYTES_MAX: u32 = 100;
+const LEADER_REASON_BYTES_MAX: usize = 100;
 
 /// The way in which an instance has left the registry.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -18,6 +18,8 @@ pub(crate) enum Ending {
     Orderly,
     /// Its lease has expired: the process has died, or was cut off.
     Expired,
+    /// It has died, and was restarted before its lease could expire.
+    Restarted,
     /// The lease of the agent on this host has expired. The process itself may still run.
     AgentLost(String),
     /// Its lease has expired, because the API token of this name had.
@@ -37,14 +39,43 @@ pub(crate) fn instance_after(change: &KeyChange) -> Option<Instance> {
 }
 
 fn read_instance(change: &KeyChange, value: &Bytes, lease: i64) -> Option<Instance> {
-    registry::read(&KeyValue {
+    registry::read(&key_value(change, value, lease))
+}
+
+fn key_value(change: &KeyChange, value: &Bytes, lease: i64) -> KeyValue {
+    KeyValue {
         key: change.key.clone(),
         value: value.clone(),
         create_revision: change.create_revision,
         mod_revision: change.revision,
         version: 0,
         lease,
-    })
+    }
+}
+
+/// Returns the crash that a put reveals, given the instance before and after it.
+///
+/// An instance keeps its id, so a quick restart replaces the record of its dead workers, and nothing is deleted. Workers
+/// that join, leave or take the record over keep its incarnation.
+pub(crate) fn before_restart(
+    put: &KeyChange,
+    old: Option<&Instance>,
+    new: Option<&Instance>,
+) -> Option<Ending> {
+    let (old, new) = old.zip(new)?;
+    if old.incarnation == new.incarnation || old.addr() != new.addr() {
+        return None;
+    }
+    // Only a record with workers tells: an agent also replaces its records after an orderly restart.
+    for value in [&put.previous, &put.value] {
+        Record::read(&key_value(put, value.as_ref()?, ANY_LEASE))?;
+    }
+
+    match old.health {
+        Health::Draining | Health::Maintenance => None,
+        Health::Down => Some(Ending::Failed(old.reason.clone())),
+        Health::Starting | Health::Up | Health::Degraded => Some(Ending::Restarted),
+    }
 }
 
 /// Returns how the instance whose key `deletion` has removed has ended.
@@ -81,10 +112,20 @@ pub(crate) fn describe_expiry(holder: &str, expired_token: Option<&str>) -> Stri
     }
 }
 
+/// Returns the process that the record of an election names.
+pub(crate) fn leader_in(record: Option<&[u8]>) -> Option<Process> {
+    ElectionRecord::parse(record?).process
+}
+
+/// Appends the process to its role, as in `Its leader web-1:42`, if it is known.
+pub(crate) fn with_process(role: &str, process: Option<&Process>) -> String {
+    process.map_or_else(|| role.to_owned(), |process| format!("{role} {process}"))
+}
+
 /// Returns the reason that a leader whose work has failed has left in the record of its election.
 pub(crate) fn failure_of_leader(record: Option<&[u8]>) -> Option<String> {
-    let record = record.filter(|record| !record.is_empty() && stalled_since_ms(record).is_none())?;
-    let shown = record.get(..LEADER_REASON_BYTES_MAX as usize).unwrap_or(record);
+    let reason = ElectionRecord::parse(record?).failure?;
+    let shown = reason.get(..LEADER_REASON_BYTES_MAX).unwrap_or(reason);
     Some(String::from_utf8_lossy(shown).into_owned())
 }
 

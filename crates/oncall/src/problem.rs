@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use folkmoot_client::recipes::decode::Process;
 use folkmoot_diagnosis::text::shell_word;
 use folkmoot_diagnosis::{Check, Remedy};
 use folkmoot_proto::etcdserverpb::ClusterProblem;
@@ -307,6 +308,9 @@ pub struct Problem {
     pub severity: Severity,
     /// The service, configuration or recipe that has it.
     pub subject: Subject,
+    /// The instance whose log to read first. For a service or a configuration, this is its id there.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub instance: Option<String>,
     /// Start of the state, in milliseconds since 1970; `None` if the store has no time for it.
     pub since_ms: Option<i64>,
     /// The facts, on one short line. Parts of it come from clients.
@@ -344,6 +348,7 @@ impl Problem {
             severity: kind.severity(),
             command: kind.command(&subject),
             remedy: None,
+            instance: None,
             subject,
             since_ms,
             cause: one_short_line(cause.as_ref()),
@@ -353,6 +358,16 @@ impl Problem {
             effects: Vec::new(),
             caused_by: None,
         }
+    }
+
+    /// Names the instance, if it is known.
+    pub(crate) fn about_instance(self, id: Option<&str>) -> Self {
+        Self { instance: id.map(one_short_line), ..self }
+    }
+
+    /// Names the instance of a process, if that is known.
+    pub(crate) fn about_process(self, process: Option<&Process>) -> Self {
+        self.about_instance(process.map(|process| process.instance.as_str()))
     }
 
     /// Appends a sentence to the cause.
@@ -399,7 +414,7 @@ impl Problem {
     }
 }
 
-fn one_short_line(text: &str) -> String {
+pub(crate) fn one_short_line(text: &str) -> String {
     let mut characters = text.chars().map(|character| if character.is_control() { ' ' } else { character });
     let mut line: String = characters.by_ref().take(CAUSE_CHARS_MAX).collect();
     if characters.next().is_some() {

@@ -7,12 +7,13 @@
 
 use std::collections::BTreeMap;
 
+use folkmoot_client::recipes::decode::Process;
 use folkmoot_client::{CATALOG_PREFIX, Get, KeyChange, Keys, RecipeKind, Result};
 
 use super::leaders::Leaders;
 use super::tracked::Departure;
 use super::{CRASH_MEMORY, Problem, ProblemKind, Round, has_lasted, is_remembered, millis};
-use crate::ending;
+use crate::ending::{self, with_process};
 use crate::notes::Notes;
 use crate::subject::{Subject, SubjectKind};
 
@@ -21,7 +22,7 @@ const SUSPECTS_MAX: usize = 256;
 /// Number of suspects that a round examines again.
 const RECHECKS_MAX: usize = 8;
 /// Memory of a suspect, without its name.
-const SUSPECT_BYTES: usize = 512;
+const SUSPECT_BYTES: usize = 768;
 
 /// The source of the problems of elections.
 #[derive(Default)]
@@ -41,6 +42,7 @@ struct Suspect {
     crash: Departure,
     /// The reason that the leader has left in its record.
     failure: Option<String>,
+    leader: Option<Process>,
     /// Revision at which its keys were last read; 0 before that.
     examined_at: i64,
     /// The end of its last candidate, if that has crashed.
@@ -131,7 +133,8 @@ impl Elections {
             return;
         }
         let crash = Departure::of(deletion);
-        self.suspects.insert(name, Suspect { crash, failure, examined_at: 0, loss: None });
+        let leader = ending::leader_in(deletion.previous.as_deref());
+        self.suspects.insert(name, Suspect { crash, failure, leader, examined_at: 0, loss: None });
 
         if self.suspects.len() > SUSPECTS_MAX
             && let Some((name, oldest)) =
@@ -156,12 +159,14 @@ impl Elections {
             if has_lasted(time_ms, notes.threshold(&subject, kind), now_ms) {
                 // The reason is that of the leader, and does not explain the later crash of a standby.
                 let was_leader_last = revision == suspect.crash.revision;
+                let leader = suspect.leader.as_ref().filter(|_| was_leader_last);
                 let token = expired_token.as_deref();
                 let cause = match suspect.failure.as_ref().filter(|_| was_leader_last) {
-                    Some(reason) => format!("Its last leader failed ({reason})."),
-                    None => ending::describe_expiry("Its last candidate", token) + ".",
+                    Some(reason) => format!("{} failed ({reason}).", with_process("Its last leader", leader)),
+                    None => ending::describe_expiry(&with_process("Its last candidate", leader), token) + ".",
                 };
-                found.push(Problem::new(kind, subject, revision, time_ms, cause).with_expired_token(token));
+                let problem = Problem::new(kind, subject, revision, time_ms, cause);
+                found.push(problem.about_process(leader).with_expired_token(token));
             }
         }
 

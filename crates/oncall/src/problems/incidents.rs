@@ -59,6 +59,8 @@ pub(super) struct Change {
     pub host: u64,
     /// For a failure, the time since which the process had not been working.
     pub failing_since_ms: Option<i64>,
+    /// Whether a new process has started right after this failure.
+    pub is_restart: bool,
     /// Whether a process has started or become healthy.
     pub is_recovery: bool,
     /// Whether the process was healthy until then, or has stopped in order. No outage reaches further back.
@@ -99,7 +101,7 @@ impl Streak {
         {
             self.first = Some(change.at);
             self.reach_ms = self.reach_ms.min(since_ms.saturating_sub(quiet_ms));
-            self.flaps += usize::from(self.has_recovered);
+            self.flaps += usize::from(self.has_recovered || change.is_restart);
             self.has_recovered = false;
         }
         self.has_recovered |= change.is_recovery;

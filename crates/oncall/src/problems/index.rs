@@ -1,10 +1,11 @@
 //! The index of recipes, with the notes of operators.
 
 use folkmoot_client::kv::GetOptions;
-use folkmoot_client::recipes::decode::{recorded_recipe, stalled_since_ms};
+use folkmoot_client::recipes::decode::{Process, recorded_recipe, stalled_since_ms};
 use folkmoot_client::{CATALOG_PREFIX, Client, Error, ErrorKind, Get, Keys, Pages, RecipeKind, Result};
 
 use super::{Problem, ProblemKind, has_lasted};
+use crate::ending;
 use crate::notes::{self, Notes};
 use crate::scope::Scope;
 use crate::subject::{Subject, SubjectKind};
@@ -15,6 +16,8 @@ const BYTES_MAX: usize = 16 << 20;
 const KEY_BYTES_MAX: usize = 1 << 10;
 /// Memory of a recipe, without its name.
 const RECIPE_BYTES: usize = 48;
+/// Memory of a stall with its leader, without the election's name.
+const STALL_BYTES: usize = 320;
 
 /// The state of a range when it was read. It shows with one small response whether a key has changed since.
 pub(super) struct Fingerprint {
@@ -59,6 +62,7 @@ struct Stall {
     election: Subject,
     revision: i64,
     since_ms: i64,
+    leader: Option<Process>,
 }
 
 /// Returns the recipe that a key of the index records, unless the key is too long to keep. Any client chooses names,
@@ -97,7 +101,8 @@ impl Index {
                             && let Some(since_ms) = stalled_since_ms(&kv.value)
                         {
                             let election = Subject::new(SubjectKind::Election, &name);
-                            self.stalls.push(Stall { election, revision: kv.mod_revision, since_ms });
+                            let leader = ending::leader_in(Some(&kv.value));
+                            self.stalls.push(Stall { election, revision: kv.mod_revision, since_ms, leader });
                         }
                         self.recipes.push((name, kind))
                     }
@@ -136,19 +141,21 @@ impl Index {
     /// Returns a problem for each leader that has been stalled for its threshold.
     pub fn stalled_leaders(&self, now_ms: i64) -> impl Iterator<Item = Problem> {
         const KIND: ProblemKind = ProblemKind::LeaderStalled;
-        const CAUSE: &str = "Its leader's event loop is blocked, so it still leads but makes no progress.";
+        const CAUSE: &str = "has a blocked event loop, so it still leads but makes no progress.";
         let lasting = self.stalls.iter().filter(move |stall| {
             has_lasted(Some(stall.since_ms), self.notes.threshold(&stall.election, KIND), now_ms)
         });
         lasting.map(|stall| {
-            Problem::new(KIND, stall.election.clone(), stall.revision, Some(stall.since_ms), CAUSE)
+            let leader = stall.leader.as_ref();
+            let cause = format!("{} {CAUSE}", ending::with_process("Its leader", leader));
+            Problem::new(KIND, stall.election.clone(), stall.revision, Some(stall.since_ms), cause)
+                .about_process(leader)
         })
     }
 
     pub fn bytes_held(&self) -> usize {
         let recipes: usize = self.recipes.iter().map(|(name, _)| RECIPE_BYTES + name.len()).sum();
-        let stalls: usize =
-            self.stalls.iter().map(|stall| size_of::<Stall>() + stall.election.name.len()).sum();
+        let stalls: usize = self.stalls.iter().map(|stall| STALL_BYTES + stall.election.name.len()).sum();
         recipes + stalls + self.notes.bytes_held()
     }
 }

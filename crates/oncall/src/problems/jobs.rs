@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use folkmoot_client::recipes::decode::Process;
 use folkmoot_client::recipes::state::{FailureStreak, JobState, OverrunStreak, Ticks};
 use folkmoot_client::{Client, Keys, RecipeKind, Result};
 
@@ -201,14 +202,15 @@ fn overdue_since(job: &JobState, history: &History, now_ms: i64, threshold: Dura
         .filter(|due_ms| is_idle(job) && *due_ms < now_ms && has_elapsed(*due_ms, now_ms, threshold))
 }
 
-fn describe_failures(streak: &FailureStreak) -> String {
+fn describe_failures(streak: &FailureStreak, runner: Option<&Process>) -> String {
+    let place = runner.map(|runner| format!(" on {runner}")).unwrap_or_default();
     let end = match &streak.error {
         Some(error) => format!("failed: {error}"),
         None => "was interrupted, because its replica died or lost the store.".to_owned(),
     };
     match streak.runs {
-        0 | 1 => format!("The last run {end}"),
-        runs => format!("{runs} runs in a row have failed. The last one {end}"),
+        0 | 1 => format!("The last run{place} {end}"),
+        runs => format!("{runs} runs in a row have failed. The last one{place} {end}"),
     }
 }
 
@@ -244,10 +246,19 @@ fn judge(
     if job.damage.is_some() {
         return found;
     }
+
+    let runner = job.last.as_ref().and_then(|run| Process::parse(run.runner.as_bytes()));
+    let failed_runner = runner.as_ref().filter(|_| job.has_last_failed);
     let mut report = |kind: ProblemKind, revision, since_ms, cause: String| {
         let departure = history.departure.as_ref().filter(|_| kind == ProblemKind::JobWithoutReplica);
         let token = departure.and_then(|departure| departure.expired_token.as_deref());
-        found.push(Problem::new(kind, subject.clone(), revision, since_ms, cause).with_expired_token(token));
+        let process = match kind {
+            ProblemKind::JobFailed => failed_runner,
+            ProblemKind::JobRunsLong => runner.as_ref(),
+            _ => None,
+        };
+        let problem = Problem::new(kind, subject.clone(), revision, since_ms, cause);
+        found.push(problem.about_process(process).with_expired_token(token));
     };
 
     // A pause does not end a running tick.
@@ -265,7 +276,8 @@ fn judge(
         let is_single_crash = streak.runs == 1 && streak.error.is_none();
         let is_excused = is_single_crash && history.period <= FREQUENT_PERIOD_MAX;
         if !is_excused && has_elapsed(streak.since_ms, now_ms, thresholds.failed) {
-            report(ProblemKind::JobFailed, streak.revision, Some(streak.since_ms), describe_failures(streak));
+            let cause = describe_failures(streak, failed_runner);
+            report(ProblemKind::JobFailed, streak.revision, Some(streak.since_ms), cause);
         }
     }
 

@@ -3,11 +3,12 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use folkmoot_client::recipes::decode::Process;
 use folkmoot_client::{CATALOG_PREFIX, ChangeCursor, KeyChange, Keys, Result};
 
 use super::incidents::{Change, FLAPS_MIN, Incidents, Point, Symptom, Trace, is_looping};
 use super::{Problem, ProblemKind, Round, millis};
-use crate::ending::{self, LEADER_REASON_BYTES_MAX};
+use crate::ending;
 use crate::notes::{FLAPPING_THRESHOLD_MAX, Notes};
 use crate::subject::{Subject, SubjectKind};
 
@@ -15,7 +16,9 @@ const KIND: ProblemKind = ProblemKind::ElectionFlapping;
 /// Most elections with recent failures.
 const ELECTIONS_MAX: usize = 1024;
 /// Memory of the failures of one election, without its name.
-const ELECTION_BYTES: usize = 1024;
+const ELECTION_BYTES: usize = 2048;
+/// The largest record that is read. The leader is named after the reason.
+const RECORD_BYTES_MAX: u32 = 1024;
 
 /// The recent failures of leaders.
 #[derive(Default)]
@@ -35,6 +38,7 @@ struct Failure {
     revision: i64,
     time_ms: Option<i64>,
     reason: String,
+    leader: Option<Process>,
 }
 
 impl Leaders {
@@ -104,7 +108,7 @@ impl Leaders {
         };
 
         while cursor.revision <= round.revision {
-            let page = round.client.changes(&ranges, cursor, LEADER_REASON_BYTES_MAX).await?;
+            let page = round.client.changes(&ranges, cursor, RECORD_BYTES_MAX).await?;
             for change in &page.changes {
                 if let Some(name) = round.election_of(&change.key) {
                     self.add(name, change);
@@ -133,7 +137,13 @@ impl Leaders {
         if failures.len() == FLAPS_MIN {
             failures.pop_front();
         }
-        failures.push_back(Failure { revision: change.revision, time_ms: change.stamp.time_ms, reason });
+        let leader = ending::leader_in(change.value.as_deref().or(change.previous.as_deref()));
+        failures.push_back(Failure {
+            revision: change.revision,
+            time_ms: change.stamp.time_ms,
+            reason,
+            leader,
+        });
     }
 
     /// Returns the elections whose last [`FLAPS_MIN`] failures all lie within their threshold.
@@ -145,11 +155,13 @@ impl Leaders {
             let begins_ms = now_ms.saturating_sub(millis(notes.threshold(&subject, KIND)));
 
             if failures.len() == FLAPS_MIN && first.time_ms > Some(begins_ms) {
-                let cause = format!(
-                    "Leaders have failed at least {FLAPS_MIN} times. Most recently: {}.",
-                    last.reason
+                let leader = last.leader.as_ref();
+                let when = ending::with_process("Most recently", leader);
+                let cause =
+                    format!("Leaders have failed at least {FLAPS_MIN} times. {when}: {}.", last.reason);
+                found.push(
+                    Problem::new(KIND, subject, first.revision, first.time_ms, cause).about_process(leader),
                 );
-                found.push(Problem::new(KIND, subject, first.revision, first.time_ms, cause));
             }
         }
         found
@@ -170,7 +182,14 @@ fn incident_change(change: &KeyChange) -> Option<Change> {
     new_failure(change)?;
     let at = Point::new(change.revision, change.stamp.time_ms)?;
     // Only a new leader can fail again, so each failure follows a recovery.
-    Some(Change { at, host: 0, failing_since_ms: Some(at.time_ms), is_recovery: true, was_well: true })
+    Some(Change {
+        at,
+        host: 0,
+        failing_since_ms: Some(at.time_ms),
+        is_restart: false,
+        is_recovery: true,
+        was_well: true,
+    })
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use folkmoot_client::recipes::decode::Process;
 use folkmoot_client::recipes::state::{Admission, LockState};
 use folkmoot_client::{RecipeKind, Result};
 
@@ -85,7 +86,9 @@ fn judge(
         holders => format!("{owner} and {}", counted(holders - 1, "other")),
     };
     let cause = format!("Held by {holders}, with {}.", counted(lock.waiters, "waiter"));
-    Some(Problem::new(ProblemKind::LockHeldLong, subject.clone(), admission.revision, since_ms, cause))
+    let problem =
+        Problem::new(ProblemKind::LockHeldLong, subject.clone(), admission.revision, since_ms, cause);
+    Some(problem.about_process(Process::parse(owner.as_bytes()).as_ref()))
 }
 
 #[cfg(test)]

@@ -304,7 +304,7 @@ async fn attempt(
 }
 
 /// Returns whether an error concerns the whole store. A timeout does not: one source may have too many keys.
-fn is_outage(error: &Error) -> bool {
+pub(crate) fn is_outage(error: &Error) -> bool {
     matches!(
         error.kind(),
         ErrorKind::Unavailable

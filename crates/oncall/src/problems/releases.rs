@@ -229,15 +229,22 @@ fn judge(
     now_ms: i64,
 ) -> Vec<Problem> {
     let mut found = Vec::new();
-    let mut report = |kind, revision, since_ms, cause: String| {
-        found.push(Problem::new(kind, subject.clone(), revision, since_ms, cause));
+    let mut report = |kind, revision, since_ms, cause: String, reader: Option<&str>| {
+        found.push(Problem::new(kind, subject.clone(), revision, since_ms, cause).about_instance(reader));
     };
 
     if let Some(failure) = &history.failure
         && history.failed_ms.is_none_or(|failed_ms| has_elapsed(failed_ms, now_ms, thresholds.rejected))
     {
+        let cause = describe(config, failure);
         // A dismissal holds for this release, however often its readers restart.
-        report(ProblemKind::ReleaseRejected, config.revision(), history.failed_ms, describe(config, failure));
+        report(
+            ProblemKind::ReleaseRejected,
+            config.revision(),
+            history.failed_ms,
+            cause,
+            Some(&failure.reader),
+        );
     }
 
     if let Some(start) = &config.lag_start
@@ -249,7 +256,8 @@ fn judge(
             counted(config.readers as u64, "reader"),
             config.lagging_reader,
         );
-        report(ProblemKind::ReadersLag, start.revision, history.lag_start_ms.or(stopwatch.start_ms()), cause);
+        let since_ms = history.lag_start_ms.or(stopwatch.start_ms());
+        report(ProblemKind::ReadersLag, start.revision, since_ms, cause, Some(&config.lagging_reader));
     }
 
     if let Some((release, readers)) = config.rollout()
@@ -257,7 +265,7 @@ fn judge(
         && history.rollout_changed_ms.is_some_and(|time_ms| has_elapsed(time_ms, now_ms, thresholds.rollout))
     {
         let cause = format!("Release {release} still reaches only some readers: {readers}.");
-        report(ProblemKind::RolloutForgotten, changed.revision, history.rollout_changed_ms, cause);
+        report(ProblemKind::RolloutForgotten, changed.revision, history.rollout_changed_ms, cause, None);
     }
     found
 }

@@ -42,7 +42,7 @@ event_kinds! {
     InstanceUpdated = "instance-updated",
     /// An instance ended in order.
     InstanceDeregistered = "instance-deregistered",
-    /// The lease of an instance expired, or it ended while it was down.
+    /// An instance crashed, its lease expired, or it ended while it was down.
     InstanceLost = "instance-lost",
     /// A host appeared.
     HostJoined = "host-joined",

@@ -15,18 +15,33 @@ pub(super) fn parse_key(key: &str) -> Option<(Subject, &str)> {
     has_names.then(|| (Subject::in_registry(namespace, service), id))
 }
 
-/// Returns the event of a change of an instance's key; `None` if callers see no difference.
-pub(super) fn event(service: &Subject, id: &str, change: &KeyChange) -> Option<Event> {
+/// Returns the events of a change of an instance's key. A quick restart has two: the crash and the registration.
+pub(super) fn events(service: &Subject, id: &str, change: &KeyChange) -> Vec<Event> {
     let instance = format!("Instance {} of {service}", detail(id));
     if change.value.is_none() {
-        return Some(ended(service, &instance, change).about(id));
+        return vec![ended(service, &instance, change, ending::of_instance(change)).about(id)];
     }
 
     let old = ending::instance_before(change);
-    let Some(new) = ending::instance_after(change) else {
+    let new = ending::instance_after(change);
+    let crash = ending::before_restart(change, old.as_ref(), new.as_ref());
+    let crash = crash.map(|ending| ended(service, &instance, change, ending));
+    let update = written(service, &instance, change, old, new);
+    crash.into_iter().chain(update).map(|event| event.about(id)).collect()
+}
+
+/// Returns the event of a put; `None` if callers see no difference.
+fn written(
+    service: &Subject,
+    instance: &str,
+    change: &KeyChange,
+    old: Option<Instance>,
+    new: Option<Instance>,
+) -> Option<Event> {
+    let Some(new) = new else {
         // Only the first of several damaged values is an event.
         let was_damaged = change.previous.is_some() && old.is_none();
-        return (!was_damaged).then(|| Event::damaged(change, service).about(id));
+        return (!was_damaged).then(|| Event::damaged(change, service));
     };
 
     let (kind, text) = match old {
@@ -43,20 +58,21 @@ pub(super) fn event(service: &Subject, id: &str, change: &KeyChange) -> Option<E
 
     let is_failing = matches!(new.health, Health::Down | Health::Degraded);
     let is_bad = is_failing && kind != EventKind::InstanceUpdated;
-    Some(Event { is_bad, ..Event::of(change, kind, service, &text).about(id) })
+    Some(Event { is_bad, ..Event::of(change, kind, service, &text) })
 }
 
-fn ended(service: &Subject, instance: &str, deletion: &KeyChange) -> Event {
-    let lost = |text: String| Event::of(deletion, EventKind::InstanceLost, service, &text).bad();
-    match ending::of_instance(deletion) {
+fn ended(service: &Subject, instance: &str, change: &KeyChange, ending: Ending) -> Event {
+    let lost = |text: String| Event::of(change, EventKind::InstanceLost, service, &text).bad();
+    match ending {
+        Ending::Restarted => lost(format!("{instance} crashed and was restarted")),
         Ending::Expired => lost(format!("{instance} was lost: its lease expired")),
         Ending::AgentLost(host) => lost(ending::describe_lost_agent(instance, &host)),
         Ending::LockedOut(token) => lost(ending::describe_expiry(instance, Some(&token))),
         Ending::Failed(reason) => lost(with_detail(format!("{instance} ended while it was DOWN"), &reason)),
         Ending::Orderly => {
             // Without a stamp, an expiry looks the same as a deregistration.
-            let verb = if deletion.stamp.time_ms.is_some() { "deregistered" } else { "is gone" };
-            Event::of(deletion, EventKind::InstanceDeregistered, service, &format!("{instance} {verb}"))
+            let verb = if change.stamp.time_ms.is_some() { "deregistered" } else { "is gone" };
+            Event::of(change, EventKind::InstanceDeregistered, service, &format!("{instance} {verb}"))
         }
     }
 }

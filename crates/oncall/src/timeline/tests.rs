@@ -119,6 +119,30 @@ fn a_host_has_its_own_events_and_a_lost_instance_names_it() {
 }
 
 #[test]
+fn a_quick_restart_is_a_crash_and_a_change_of_workers_is_no_event() {
+    let record = |incarnation: &str, health: &str, workers: &[&str]| {
+        let fields = json!({"incarnation": incarnation, "health": health, "workers": workers});
+        json!({"Addr": "h:80", "Metadata": fields}).to_string()
+    };
+    let new = record("B", "UP", &["x ab 2@ up"]);
+    let dead = ["w 7 1@ up"];
+
+    for (old, kinds) in [
+        (record("A", "UP", &dead), &[EventKind::InstanceLost, EventKind::InstanceRegistered][..]),
+        (record("A", "DRAINING", &dead), &[EventKind::InstanceRegistered]),
+        (record("A", "UP", &dead).replace(":80", ":81"), &[EventKind::InstanceRegistered]),
+        (record("A", "UP", &[]), &[EventKind::InstanceRegistered]),
+        (record("B", "UP", &dead), &[]),
+    ] {
+        let events = Timeline::of_all().events(&[change(INSTANCE, Some(&old), Some(&new))]);
+        assert_eq!(Vec::from_iter(events.iter().map(|event| event.kind)), kinds, "{old}");
+    }
+
+    let drain = create(".folkmoot/recipes/services/prod/web/.drained.expected", "\"DRAINING\"");
+    assert_eq!(Timeline::of_all().text(&[drain]), "");
+}
+
+#[test]
 fn an_instance_has_an_event_for_each_change_that_its_callers_see() {
     let up = instance("UP", "");
     let down = instance("DOWN", "status 503");

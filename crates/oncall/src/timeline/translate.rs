@@ -37,10 +37,10 @@ pub(super) fn revision(
         } else if let Some((subject, id)) = instances::parse_key(key)
             && selection.selects(&subject)
         {
-            events.extend(match subject.kind {
-                SubjectKind::Host => hosts::event(&subject, change),
-                _ => instances::event(&subject, id, change),
-            });
+            match subject.kind {
+                SubjectKind::Host => events.extend(hosts::event(&subject, change)),
+                _ => events.extend(instances::events(&subject, id, change)),
+            }
         } else if let Some((subject, text)) = notes::describe(change) {
             events.push(Event::of(change, EventKind::NoteChanged, &subject, &text));
         }

@@ -1,7 +1,7 @@
 //! The summary of a job, for the list of problems.
 
 pub use super::record::FailureStreak;
-use super::record::{JobKeys, JobRun, Record};
+use super::record::{JobKeys, JobRun, Record, RunState};
 pub use super::skips::OverrunStreak;
 use crate::error::Result;
 use crate::kv::{Get, GetResponse, Order, SortBy};
@@ -51,6 +51,8 @@ pub struct JobState {
     pub done_ms: Option<i64>,
     /// The failures since the last success, including the last run.
     pub failures: Option<FailureStreak>,
+    /// Whether the last run is the newest of those failures.
+    pub has_last_failed: bool,
     /// The overruns before the last run, if that had the current schedule.
     pub overruns: Option<OverrunStreak>,
     /// Number of ticks that the job has ever skipped.
@@ -80,6 +82,11 @@ impl JobState {
             error: streak.error.as_deref().map(excerpt),
             ..streak
         });
+        self.has_last_failed = match record.run.state {
+            RunState::Failed => true,
+            RunState::Interrupted => !record.is_stopped,
+            RunState::Running | RunState::Succeeded => false,
+        };
 
         if self.schedule.is_none() && record.schedule.len() <= SCHEDULE_BYTES_MAX {
             self.schedule = Some(record.schedule.clone());

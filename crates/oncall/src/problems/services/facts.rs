@@ -11,6 +11,8 @@ use crate::problems::incidents::{Change, Point};
 
 /// Most recent changes of one service. Older ones are forgotten.
 const STEPS_MAX: usize = 1024;
+/// Most departures that are kept to name an instance that is still missing.
+const ABSENT_MAX: usize = 3;
 /// Memory of a service, and of each entry of its lists, without their texts.
 const SERVICE_BYTES: usize = 1024;
 const ENTRY_BYTES: usize = 160;
@@ -66,7 +68,7 @@ pub(super) struct Record {
 }
 
 /// The deletion of an instance.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Departure {
     pub at: Moment,
     pub id: String,
@@ -79,17 +81,23 @@ pub(super) struct Departure {
     pub was_down: bool,
 }
 
+/// A crash, or a healthy instance that went down.
+#[derive(Debug)]
+pub(super) struct Failure {
+    pub id: String,
+    pub account: String,
+}
+
 /// A change of the state of one instance.
 #[derive(Debug)]
 pub(super) struct Step {
     pub at: Moment,
-    /// Unlike the id, the host usually stays when a process is restarted.
+    /// A restart may change the id, but usually not the host.
     pub host: String,
     /// `None` while the instance is not registered.
     pub before: Option<State>,
     pub after: Option<State>,
-    /// The account of a crash, or of a healthy instance that went down.
-    pub failure: Option<String>,
+    pub failure: Option<Failure>,
     /// Whether an instance that took calls has expired, and may still work.
     pub is_cut_off: bool,
 }
@@ -104,6 +112,8 @@ pub(super) struct Service {
     pub damaged: BTreeMap<String, i64>,
     /// The newest deletion.
     pub departure: Option<Departure>,
+    /// The last instances that have left and haven't come back, newest first.
+    pub absent: Vec<Departure>,
     /// Oldest first, without a gap up to the present.
     pub steps: VecDeque<Step>,
 }
@@ -165,6 +175,8 @@ impl Service {
         let is_deletion = change.value.is_none();
         if is_deletion {
             self.add_departure(id, change);
+        } else {
+            self.forget_absence(id, change.revision);
         }
         // The record before this change is compacted, so the step is unknown.
         if change.previous.is_none() && !is_creation(change) {
@@ -174,48 +186,73 @@ impl Service {
         let former = ending::instance_before(change);
         let before = former.as_ref().map(State::of);
         let after = current.map(State::of);
-        if before == after {
+        let crash = ending::before_restart(change, former.as_ref(), current);
+        if before == after && crash.is_none() {
             return;
         }
         let Some(instance) = current.or(former.as_ref()) else { return };
 
-        let failure = match (before, after) {
+        let mut push = |before, after, account: Option<String>| {
+            if self.steps.len() == STEPS_MAX {
+                self.steps.pop_front();
+            }
+            self.steps.push_back(Step {
+                at: Moment::of(change),
+                host: instance.host.clone(),
+                before,
+                after,
+                failure: account.map(|account| Failure { id: id.to_owned(), account }),
+                is_cut_off: change.stamp.is_silent_expiry() && instance.takes_calls(),
+            });
+        };
+        if let Some(crash) = crash {
+            push(before, None, describe(id, &crash));
+            push(None, after, None);
+            return;
+        }
+
+        let account = match (before, after) {
             _ if is_deletion => describe(id, &ending::of_instance(change)),
             (Some(State::Healthy), Some(State::Down)) => {
                 Some(with_reason(format!("{id} went down"), &instance.reason))
             }
             _ => None,
         };
-        if self.steps.len() == STEPS_MAX {
-            self.steps.pop_front();
-        }
-        self.steps.push_back(Step {
-            at: Moment::of(change),
-            host: instance.host.clone(),
-            before,
-            after,
-            failure,
-            is_cut_off: change.stamp.is_silent_expiry() && instance.takes_calls(),
-        });
+        push(before, after, account);
     }
 
-    /// Keeps a deletion if it is the newest one of an instance.
+    /// Keeps the deletion of an instance if it is among the newest.
     pub fn add_departure(&mut self, id: &str, deletion: &KeyChange) {
-        let is_newest = self.departure.as_ref().is_none_or(|known| known.at.revision <= deletion.revision);
         let last = ending::instance_before(deletion);
         let was_damaged = deletion.previous.is_some() && last.is_none();
-        if is_newest && !was_damaged {
-            let ending = ending::of_instance(deletion);
-            let has_expired = matches!(ending, Ending::AgentLost(_) | Ending::LockedOut(_));
-            self.departure = Some(Departure {
-                at: Moment::of(deletion),
-                id: id.to_owned(),
-                ending,
-                create_revision: deletion.create_revision,
-                agent: last.as_ref().filter(|_| has_expired).and_then(ending::agent_of),
-                was_down: last.is_some_and(|last| last.health == Health::Down),
-            });
+        if was_damaged {
+            return;
         }
+
+        let ending = ending::of_instance(deletion);
+        let has_expired = matches!(ending, Ending::AgentLost(_) | Ending::LockedOut(_));
+        let departure = Departure {
+            at: Moment::of(deletion),
+            id: id.to_owned(),
+            ending,
+            create_revision: deletion.create_revision,
+            agent: last.as_ref().filter(|_| has_expired).and_then(ending::agent_of),
+            was_down: last.is_some_and(|last| last.health == Health::Down),
+        };
+
+        self.forget_absence(id, deletion.revision);
+        let position = self.absent.partition_point(|other| other.at.revision > deletion.revision);
+        self.absent.insert(position, departure.clone());
+        self.absent.truncate(ABSENT_MAX);
+
+        if self.departure.as_ref().is_none_or(|known| known.at.revision <= deletion.revision) {
+            self.departure = Some(departure);
+        }
+    }
+
+    /// Forgets that an instance has left up to `revision`.
+    pub fn forget_absence(&mut self, id: &str, revision: i64) {
+        self.absent.retain(|departure| departure.id != id || departure.at.revision > revision);
     }
 
     pub fn forget_steps_before(&mut self, time_ms: i64) {
@@ -271,11 +308,15 @@ impl Service {
     pub fn bytes_held(&self) -> usize {
         let instances = self.others.iter().map(|(id, record)| id.len() + record.reason.len());
         let damaged = self.damaged.keys().map(String::len);
+        let failure_bytes = |failure: &Failure| failure.id.len() + failure.account.len();
         let steps =
-            self.steps.iter().map(|step| step.host.len() + step.failure.as_ref().map_or(0, String::len));
+            self.steps.iter().map(|step| step.host.len() + step.failure.as_ref().map_or(0, failure_bytes));
         // The ending repeats the name of the agent's host.
-        let departure =
-            self.departure.iter().map(|last| last.id.len() + 2 * last.agent.as_ref().map_or(0, String::len));
+        let departure = self
+            .departure
+            .iter()
+            .chain(&self.absent)
+            .map(|last| last.id.len() + 2 * last.agent.as_ref().map_or(0, String::len));
 
         let texts = instances.chain(damaged).chain(steps).chain(departure);
         SERVICE_BYTES + texts.map(|bytes| ENTRY_BYTES + bytes).sum::<usize>()
@@ -289,19 +330,21 @@ pub(super) fn incident_change(change: &KeyChange) -> Option<Change> {
     let current = ending::instance_after(change);
     let before = former.as_ref().map(State::of);
     let after = current.as_ref().map(State::of);
-    if before == after {
+    let is_restart = ending::before_restart(change, former.as_ref(), current.as_ref()).is_some();
+    if before == after && !is_restart {
         return None;
     }
 
     let is_deletion = change.value.is_none();
-    let is_crash = is_deletion && ending::of_instance(change) != Ending::Orderly;
+    let is_crash = is_restart || (is_deletion && ending::of_instance(change) != Ending::Orderly);
     let down = former.as_ref().filter(|instance| instance.health == Health::Down && instance.since_ms > 0);
     let since_ms = down.map_or(at.time_ms, |instance| instance.since_ms.min(at.time_ms));
     Some(Change {
         at,
         host: BuildHasherDefault::<DefaultHasher>::default().hash_one(current.or(former)?.host),
         failing_since_ms: (is_crash || after == Some(State::Down)).then_some(since_ms),
-        is_recovery: before.is_none() || after == Some(State::Healthy),
+        is_restart,
+        is_recovery: !is_restart && (before.is_none() || after == Some(State::Healthy)),
         was_well: before == Some(State::Healthy) || (is_deletion && !is_crash),
     })
 }
@@ -314,6 +357,7 @@ fn is_creation(change: &KeyChange) -> bool {
 pub(super) fn describe(id: &str, ending: &Ending) -> Option<String> {
     match ending {
         Ending::Orderly => None,
+        Ending::Restarted => Some(format!("{id} crashed and was restarted")),
         Ending::Expired => Some(ending::describe_expiry(id, None)),
         Ending::AgentLost(host) => Some(ending::describe_lost_agent(id, host)),
         Ending::LockedOut(token) => Some(ending::describe_expiry(id, Some(token))),

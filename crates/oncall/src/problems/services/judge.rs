@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use folkmoot_client::recipes::registry::KEEP_EXPIRED_MAX;
 
-use super::facts::{Departure, Moment, Service, State, Step, describe, with_reason};
+use super::facts::{Departure, Moment, Record, Service, State, Step, describe};
 use crate::ending::Ending;
 use crate::notes::Notes;
 use crate::problems::incidents::{FLAPS_MIN, Point, Symptom, Trace, is_looping};
@@ -16,6 +16,13 @@ use crate::subject::Subject;
 
 /// A threshold is this many times as long while instances are being replaced, and none has failed.
 const REPLACEMENT_FACTOR: u32 = 6;
+/// The worst comes first.
+const UNHEALTHY_STATES: [(State, &str); 4] = [
+    (State::Down, "down"),
+    (State::Starting, "starting"),
+    (State::Draining, "draining"),
+    (State::Maintenance, "in maintenance"),
+];
 
 /// A service, with all that its verdict depends on.
 pub(super) struct Case<'a> {
@@ -135,7 +142,8 @@ impl Case<'_> {
                 let is_due = has_lasted(start)
                     || has_lasted(self.start_of_outage(census))
                     || has_lasted(self.start(census, |before, _| before.healthy >= self.minimum));
-                is_due.then(|| self.problem(kind, start, cause + self.fallback_note()))
+                let last = self.service.departure.as_ref().map(|last| last.id.as_str());
+                is_due.then(|| self.problem(kind, start, cause + self.fallback_note()).about_instance(last))
             }
             None => self.below_minimum(census),
         }
@@ -182,7 +190,7 @@ impl Case<'_> {
         }
 
         let cause = format!("No instance is healthy: {}.", self.describe_unhealthy().join(", "));
-        Some(self.problem(kind, start, cause + self.fallback_note()))
+        Some(self.problem(kind, start, cause + self.fallback_note()).about_instance(self.worst_instance()))
     }
 
     /// Returns a further sentence for a service without healthy instances, while callers use its expired ones.
@@ -216,15 +224,18 @@ impl Case<'_> {
             return None;
         }
 
+        // The instance that left last may be back already.
+        let absent = self.service.absent.first().filter(|absent| absent.at.revision >= start.revision);
+        let instance = absent.map(|absent| absent.id.as_str()).or(self.worst_instance());
         let mut details = self.describe_unhealthy();
-        details.extend(departure.map(|departure| {
+        details.extend(absent.map(|departure| {
             describe(&departure.id, &departure.ending)
                 .unwrap_or_else(|| format!("{} has stopped", departure.id))
         }));
         let separator = if details.is_empty() { "" } else { ": " };
         let counts = format!("{} of {} expected instances are healthy", census.healthy, self.minimum);
         let cause = format!("{counts}{separator}{}.", details.join(", "));
-        Some(self.problem(kind, start, cause))
+        Some(self.problem(kind, start, cause).about_instance(instance))
     }
 
     /// Returns the moment since which the service has been in trouble. `was_well` receives the numbers before a step,
@@ -258,20 +269,25 @@ impl Case<'_> {
         losses.filter(is_older).max_by_key(|moment| (moment.time_ms, moment.revision)).unwrap_or_default()
     }
 
-    /// Describes the unhealthy instances, such as `2 down (status 503)`, with the newest reason of each state.
+    /// Describes the unhealthy instances, such as `2 down (web-1: status 503)`, with an example of each state.
     fn describe_unhealthy(&self) -> Vec<String> {
-        let states = [
-            (State::Down, "down"),
-            (State::Starting, "starting"),
-            (State::Draining, "draining"),
-            (State::Maintenance, "in maintenance"),
-        ];
         let account = |(state, word): (State, &str)| {
-            let records = self.service.others.values().filter(|record| record.state == state);
-            let newest = records.max_by_key(|record| (!record.reason.is_empty(), record.since.revision))?;
-            Some(with_reason(format!("{} {word}", self.service.count(state)), &newest.reason))
+            let (id, Record { reason, .. }) = self.example_of(state)?;
+            let separator = if reason.is_empty() { "" } else { ": " };
+            Some(format!("{} {word} ({id}{separator}{reason})", self.service.count(state)))
         };
-        states.into_iter().filter_map(account).collect()
+        UNHEALTHY_STATES.into_iter().filter_map(account).collect()
+    }
+
+    /// Returns the instance that has entered a state last, preferring those that give a reason.
+    fn example_of(&self, state: State) -> Option<(&String, &Record)> {
+        let records = self.service.others.iter().filter(|(_, record)| record.state == state);
+        records.max_by_key(|(_, record)| (!record.reason.is_empty(), record.since.time_ms))
+    }
+
+    fn worst_instance(&self) -> Option<&str> {
+        let (id, _) = UNHEALTHY_STATES.into_iter().find_map(|(state, _)| self.example_of(state))?;
+        Some(id.as_str())
     }
 
     /// Returns the repeated failures within the threshold, on one host or across the service.
@@ -299,21 +315,21 @@ impl Case<'_> {
     fn flapping(&self) -> Option<Problem> {
         let (_, failures) = self.flaps()?;
         let start = failures.first()?.at;
-        let last = failures.last()?.failure.as_deref()?;
+        let last = failures.last()?.failure.as_ref()?;
         let (severity, fact) = if self.has_steady_instance(start) {
             (Severity::Warning, "Some instances keep failing")
         } else {
             (Severity::Critical, "Instances keep failing, and none stays healthy")
         };
 
-        let cause = format!("{fact}. Most recently, {last}.");
+        let cause = format!("{fact}. Most recently, {}.", last.account);
         let mut problem = Problem { severity, ..self.problem(ProblemKind::ServiceFlapping, start, cause) };
         if let Some(Departure { at, ending: Ending::AgentLost(_), .. }) = &self.service.departure
             && Some(*at) == self.last_failure()
         {
             ProblemKind::HostDown.next_step().clone_into(&mut problem.next_step);
         }
-        Some(problem)
+        Some(problem.about_instance(Some(&last.id)))
     }
 
     /// Returns whether the failures since `start` have spared a healthy instance.

@@ -27,6 +27,7 @@ struct Story {
     history: Vec<KeyChange>,
     /// The last put of each registered id.
     records: BTreeMap<String, KeyChange>,
+    incarnations: BTreeMap<String, usize>,
     followed: Service,
     /// The kinds that any second has shown.
     shown: Vec<ProblemKind>,
@@ -63,12 +64,22 @@ impl Story {
         self
     }
 
-    /// Writes an instance. The first letter of its id is its host.
+    /// Writes an instance. The first letter of its id is its host. Each write lists another worker.
     fn set(&mut self, id: &str, health: &str) -> &mut Self {
         let reason = if health == "DOWN" { "status 503" } else { "" };
-        let metadata = json!({ "health": health, "reason": reason, "since_ms": self.now_ms() });
+        let metadata = json!({
+            "health": health, "reason": reason, "since_ms": self.now_ms(),
+            "incarnation": self.incarnations.get(id).unwrap_or(&0).to_string(),
+            "workers": [format!("w 7 {}@ up", self.history.len())],
+        });
         let record = json!({ "Addr": format!("{}:80", &id[..1]), "Metadata": metadata });
         self.change(id, Some(record.to_string().into()), false)
+    }
+
+    /// Crashes an instance, and starts it again before its lease expires.
+    fn restart(&mut self, id: &str, health: &str) -> &mut Self {
+        self.incarnations.insert(id.to_owned(), self.history.len());
+        self.set(id, health)
     }
 
     fn stop(&mut self, id: &str) -> &mut Self {
@@ -156,6 +167,8 @@ impl Story {
                 service.recall(id, change);
             } else if change.value.is_none() {
                 service.add_departure(id, change);
+            } else {
+                service.forget_absence(id, change.revision);
             }
         }
         service
@@ -237,7 +250,8 @@ fn a_service_is_down_from_the_failure_of_its_last_healthy_instance() {
 
     let down = story.wait(1).problems();
     assert_eq!(story.kinds(), [ServiceDown]);
-    assert_eq!(down[0].cause, "No instance is healthy: 2 down (status 503).");
+    assert_eq!(down[0].cause, "No instance is healthy: 2 down (b: status 503).");
+    assert_eq!(down[0].instance.as_deref(), Some("b"));
     assert_eq!(story.skip(DAY_SECONDS).problems(), down);
     assert_eq!(story.judge(&story.instances_alone()), down);
     assert_eq!(story.set("a", "UP").kinds(), []);
@@ -264,6 +278,26 @@ fn a_shortage_keeps_its_start_while_it_deepens() {
     assert_eq!(deeper[0].revision, first[0].revision);
     assert!(deeper[0].cause.starts_with("1 of 3 expected instances are healthy: b crashed"), "{deeper:?}");
     assert_eq!(story.set("d", "UP").set("e", "DEGRADED").kinds(), []);
+}
+
+#[test]
+fn a_shortage_names_the_instance_that_has_not_come_back() {
+    let mut story = Story::declared(2);
+    let problems =
+        story.set("a", "UP").set("b", "UP").crash("b").crash("a").set("a", "UP").skip(10).problems();
+
+    assert_eq!(problems[0].instance.as_deref(), Some("b"));
+    assert!(problems[0].cause.contains(": b crashed"), "{problems:?}");
+}
+
+#[test]
+fn changing_workers_and_restarts_during_a_drain_are_no_problem() {
+    let mut story = Story::declared(1);
+    story.set("a", "UP").set("b", "DRAINING");
+    for _ in 0..5 {
+        story.set("a", "UP").restart("b", "DRAINING").wait(5).crash("b").set("b", "DRAINING").wait(5);
+    }
+    assert_eq!(story.shown, []);
 }
 
 #[test]
@@ -369,6 +403,27 @@ fn replicas_that_crash_in_turn_are_critical() {
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(32))]
+
+    #[test]
+    fn a_crash_counts_the_same_if_the_restart_beats_the_expiry(
+        rounds in prop::collection::vec((any::<bool>(), "UP|STARTING", 1..100_i64), 3..20),
+    ) {
+        let mut expiring = Story::default();
+        let mut mixed = Story::default();
+        expiring.set("a", "UP");
+        mixed.set("a", "UP");
+        let shown = |story: &Story| {
+            story.incident().map(|found| (found.kind, found.severity, found.since_ms, found.instance))
+        };
+
+        for (is_quick, health, seconds) in rounds {
+            expiring.skip(seconds).crash("a").set("a", &health);
+            mixed.skip(seconds);
+            if is_quick { mixed.restart("a", &health) } else { mixed.crash("a").set("a", &health) };
+            prop_assert_eq!(shown(&mixed), shown(&expiring));
+        }
+        prop_assert_eq!(mixed.kinds(), [ServiceFlapping]);
+    }
 
     #[test]
     fn a_crash_loop_has_one_kind_one_severity_and_one_start(
