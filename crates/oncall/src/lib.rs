@@ -5,10 +5,12 @@
 //!
 //! Invariants:
 //! - Reading changes nothing. Only an operator's command writes, and only a [note](notes).
-//! - Only the index of recipes, `services/`, `config/` and the keys that the index names are read.
+//! - Only the index of recipes, `services/`, `config/` and the keys that the index names are read. The view
+//!   of an [`instance`] also searches the names of all keys for locks.
 //! - All records are untrusted. A damaged one becomes a problem or an event, and never ends the list.
 
 mod ending;
+pub mod instance;
 pub mod notes;
 mod problem;
 pub mod problems;

@@ -7,7 +7,7 @@ use clap::ArgMatches;
 use clap::error::ErrorKind;
 
 /// The commands whose results have columns.
-const WITH_TABLE: [&str; 23] = [
+const WITH_TABLE: [&str; 24] = [
     "alarm list",
     "backup list",
     "config history",
@@ -17,6 +17,7 @@ const WITH_TABLE: [&str; 23] = [
     "endpoint",
     "history",
     "inspect",
+    "instance show",
     "job list",
     "job runs",
     "lease list",

@@ -24,6 +24,7 @@ mod health_check;
 pub mod history;
 pub mod import;
 pub mod inspect;
+pub mod instance;
 pub mod job;
 pub mod kv;
 mod leader_check;
@@ -71,6 +72,7 @@ pub enum ClientCommand {
     Locks(locks::LocksArgs),
     Leader(locks::LeaderArgs),
     Registry(registry::RegistryArgs),
+    Instance(instance::InstanceArgs),
     Config(config::ConfigArgs),
     Render(render::RenderArgs),
     Member(member::MemberArgs),
@@ -141,6 +143,7 @@ impl ClientCommand {
             Self::Locks(args) => args.run(context).await,
             Self::Leader(args) => args.run(context).await,
             Self::Registry(args) => args.run(context).await,
+            Self::Instance(args) => args.run(context).await,
             Self::Config(args) => args.run(context).await,
             Self::Render(args) => args.run(context).await,
             Self::Member(args) => args.run(context).await,
