@@ -24,6 +24,7 @@
   import Configuration from './pages/Configuration.svelte'
   import Coordination from './pages/Coordination.svelte'
   import Hosts from './pages/Hosts.svelte'
+  import Instance from './pages/Instance.svelte'
   import Jobs from './pages/Jobs.svelte'
   import Keys from './pages/Keys.svelte'
   import Overview from './pages/Overview.svelte'
@@ -49,7 +50,9 @@
     { name: 'access', Icon: Users, Page: Access },
     { name: 'cluster', Icon: Server, Page: Cluster },
   ] as const
-  const current = $derived(pages.find(({ name }) => name === app.page) ?? pages[0])
+  /** Only links lead to these. */
+  const unlisted = [{ name: 'instance', Page: Instance }]
+  const current = $derived([...pages, ...unlisted].find(({ name }) => name === app.page) ?? pages[0])
 
   const session = new Live('access/session', () => ({}), every(60_000))
   $effect(() => {

@@ -197,6 +197,7 @@ export const DEMO_PAGES = [
   ['services', 'services', 'storefront'],
   ['instances', 'services?service=payments', 'status 503'],
   ['instance', 'services?service=payments&instance=payments-1@demo', 'Events of the last'],
+  ['activity', 'instance?id=checkout-1', 'Current'],
   ['hosts', 'hosts', 'Running'],
   ['namespaces', 'configuration', 'Release 14'],
   ['values', 'configuration?namespace=checkout&tab=values', 'limits.burst'],

@@ -48,6 +48,7 @@ export type Subject = {
 export type Problem = {
   kind: string
   subject: Subject
+  instance?: string
   since_ms: number | null
   cause: string
   next_step: string
@@ -169,6 +170,7 @@ export type Lock = {
     | 'oversized'
   key: Key
   holder: string
+  instance: string | null
   /** 0 without a holder: a job is idle, or a barrier is not full. */
   token: number
   since_ms: number | null
@@ -176,6 +178,23 @@ export type Lock = {
   waiter_count: number
   /** A group of shards has one waiter for each owned partition, and lists its owners here. */
   waiters: string[]
+}
+export type Holding = Pick<Lock, 'kind' | 'name' | 'since_ms' | 'token'> & { pid: number }
+export type InstanceActivity = {
+  registrations: {
+    service: Subject
+    id: string
+    instance: string
+    address: string
+    version: string
+    health: Health
+    reason: string
+    workers: { pid: number; health: Health; reason: string }[]
+  }[]
+  holdings: Holding[]
+  readers: (Pick<Reader, 'release' | 'state' | 'reason'> & { namespace: string; pid: number | null })[]
+  /** What wasn't searched, in sentences. */
+  gaps: string[]
 }
 /** A deletion has no size. A hidden version has no value. */
 export type Version = {
@@ -295,6 +314,7 @@ export type Calls = {
     { seconds: number; selector: string | null; instance?: string; only_failures?: boolean; is_unfolded?: boolean },
     { events: TimelineEvent[]; omitted: number; gap: string | null },
   ]
+  'instances/get': [{ id: string }, InstanceActivity]
   'jobs/list': [{ filter: string }, States<Job>]
   'jobs/get': [{ name: string }, { state: Job | null }]
   'jobs/change': [{ name: string; action: 'run' | 'pause' | 'resume' }, null]

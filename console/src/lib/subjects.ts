@@ -39,6 +39,10 @@ export function pageOf({ kind, namespace, name }: Subject): string {
   }
 }
 
+/** Returns the page of an instance within one service. */
+export const registrationOf = ({ namespace, name }: Subject, instance: string) =>
+  link('services', { namespace, service: name, instance })
+
 export const eventsOf = (subject: Subject) => link('timeline', { subject: selectorOf(subject) })
 
 /** The kinds whose names do not read as English. */

@@ -80,7 +80,10 @@
               {#if lock.token}
                 {const problem = $derived(problemOf(lock))}
                 <td>
-                  {lock.holder}{#if problem}<br /><span class={['tag', toneOf(problem)]}>{titleOf(problem)}</span>{/if}
+                  {#if lock.instance}<a href={link('instance', { id: lock.instance })}>
+                      {lock.holder}
+                    </a>{:else}{lock.holder}{/if}
+                  {#if problem}<br /><span class={['tag', toneOf(problem)]}>{titleOf(problem)}</span>{/if}
                 </td>
                 <td><Time ms={lock.since_ms} /></td>
                 <td class="end">{lock.token}</td>

@@ -1,10 +1,10 @@
 <!-- @component The events of a period, newest first. -->
 <script lang="ts">
   import type { Calls } from '../lib/api'
-  import { here, link } from '../lib/app.svelte'
+  import { here } from '../lib/app.svelte'
   import { count, number } from '../lib/format'
   import { every, Live } from '../lib/live.svelte'
-  import { nameOf, pageOf, selectorOf } from '../lib/subjects'
+  import { nameOf, pageOf, registrationOf, selectorOf } from '../lib/subjects'
   import Loaded from './Loaded.svelte'
   import Status from './Status.svelte'
   import Table from './Table.svelte'
@@ -46,7 +46,7 @@
             <a href={pageOf(subject)}>{nameOf(subject) || 'Cluster'}</a>
             {#if instance && subject.kind === 'service'}
               <br />
-              <a class="tag" href={link('services', { namespace: subject.namespace, service: subject.name, instance })}>
+              <a class="tag" href={registrationOf(subject, instance)}>
                 {instance}
               </a>
             {:else}

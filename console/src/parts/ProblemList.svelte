@@ -1,7 +1,7 @@
 <!-- @component Problems, each with its subject, start, cause and next step. Dismissed ones are folded away. -->
 <script lang="ts">
   import type { Problem } from '../lib/api'
-  import { call, confirm, mayWrite } from '../lib/app.svelte'
+  import { call, confirm, link, mayWrite } from '../lib/app.svelte'
   import { count, number, sh, toKey } from '../lib/format'
   import { eventsOf, nameOf, pageOf, prefixOf, selectorOf, titleOf, toneOf } from '../lib/subjects'
   import Command from './Command.svelte'
@@ -51,6 +51,9 @@
         <span class="grow muted small">
           {#if problem.since_ms}began <Time ms={problem.since_ms} withClock />{:else}start not recorded{/if}
         </span>
+        {#if problem.instance}
+          <a class="small action" href={link('instance', { id: problem.instance })}>Instance {problem.instance}</a>
+        {/if}
         <a class="small action" href={eventsOf(subject)}>Events</a>
         {#if mayDismiss(problem)}
           <button class="small" onclick={() => toggle(problem)}>{is_dismissed ? 'Restore' : 'Dismiss'}</button>

@@ -6,10 +6,12 @@
   import { Live, type Trigger } from '../../lib/live.svelte'
   import Empty from '../../parts/Empty.svelte'
   import Loaded from '../../parts/Loaded.svelte'
+  import Process from '../../parts/Process.svelte'
   import Status from '../../parts/Status.svelte'
   import Table from '../../parts/Table.svelte'
   import { audience, audienceOptions } from './audience'
   import Items from './Items.svelte'
+  import { countInstances, readerTones } from './readers'
   import Releases from './Releases.svelte'
   import Values from './Values.svelte'
 
@@ -21,7 +23,6 @@
   const live = new Live('config/get', () => ({ namespace, reveal }), trigger)
   const mayPublish = $derived(mayWrite(`${prefix}head`))
   const tab = $derived(app.params.get('tab') ?? 'items')
-  const tones = { current: 'ok', lagging: 'warn', rejected: 'bad', gone: 'idle' } as const
   const urgency = ['rejected', 'lagging', 'current', 'gone']
 
   const conclude = ({ state, rollout }: Configuration, action: 'promote' | 'abort') =>
@@ -71,11 +72,12 @@
     {const rejecting = $derived(readers.filter(({ state }) => state === 'rejected'))}
     {const failed = $derived(failedRelease(config))}
     {#if rollout}
+      {const total = $derived(countInstances(readers))}
+      {const others = $derived(countInstances(readers.filter(({ release }) => release !== rollout.number)))}
       <div class="notice accent row">
         <p class="grow">
-          <strong>Release {rollout.number} is staged for {rollout.target}.</strong> It runs on {readers.filter(
-            ({ release }) => release === rollout.number,
-          ).length} of {count(readers.length, 'reader')}.
+          <strong>Release {rollout.number} is staged for {rollout.target}.</strong>
+          It runs on {total - others} of {count(total, 'reader')}.
         </p>
         {#if mayPublish}
           <button class="small" onclick={() => retarget(config)}>Change readers</button>
@@ -98,7 +100,7 @@
       <div class="notice bad">
         <Status
           tone="bad"
-          text="{count(rejecting.length, 'reader')} rejected the newest release. {rejecting[0]
+          text="{count(countInstances(rejecting), 'reader')} rejected the newest release. {rejecting[0]
             .id}: {rejecting[0].reason.slice(0, 300)}"
         />
       </div>
@@ -135,14 +137,14 @@
           id={({ id, user, process }) => id + user + process}
         >
           {#snippet cells({ id, state, release, labels, user, process, reason })}
-            <td><strong>{id}</strong></td><td><Status tone={tones[state]} text={capital(state)} /></td>
+            <td><strong>{id}</strong></td><td><Status tone={readerTones[state]} text={capital(state)} /></td>
             <td>
               {#if release}<a href={here({ tab: 'releases', release })}>release {release}</a>{:else}–{/if}
             </td>
             <td>
               {#each Object.entries(labels).slice(0, 20) as [name, value]}<span class="tag">{name}={value}</span>{/each}
             </td>
-            <td>{user || '–'}</td><td class="mono">{process}</td><td class="wrap">{reason || '–'}</td>
+            <td>{user || '–'}</td><td class="mono"><Process text={process} /></td><td class="wrap">{reason || '–'}</td>
           {/snippet}
         </Table>
       </section>

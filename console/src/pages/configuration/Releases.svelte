@@ -7,6 +7,7 @@
   import Loaded from '../../parts/Loaded.svelte'
   import Table from '../../parts/Table.svelte'
   import Time from '../../parts/Time.svelte'
+  import { countInstances } from './readers'
 
   const {
     namespace,
@@ -89,7 +90,7 @@
         {#if release.stated_author}<span class="muted">(stated: {release.stated_author})</span>{/if}
       </td>
       <td><Time ms={release.time_ms} /></td>
-      <td class="end">{config.readers.filter((reader) => reader.release === release.number).length || '–'}</td>
+      <td class="end">{countInstances(config.readers.filter((reader) => reader.release === release.number)) || '–'}</td>
       <td class="end">
         {#if mayPublish && release.number !== newest && release.kind !== 'rollout'}<button
             onclick={() => rollBack(release)}

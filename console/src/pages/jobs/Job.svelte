@@ -8,6 +8,7 @@
   import Empty from '../../parts/Empty.svelte'
   import Loaded from '../../parts/Loaded.svelte'
   import ProblemsOf from '../../parts/ProblemsOf.svelte'
+  import Process from '../../parts/Process.svelte'
   import Status from '../../parts/Status.svelte'
   import Table from '../../parts/Table.svelte'
   import Tiles from '../../parts/Tiles.svelte'
@@ -91,7 +92,7 @@
             <td>{end ? duration(Math.max(0, end - run.started_ms)) : '–'}</td>
             <td class="wrap">{run.error ?? ''}</td>
             <td class="end">{run.attempt}</td>
-            <td class="mono">{run.runner}</td>
+            <td class="mono"><Process text={run.runner} /></td>
           {/if}
         {/snippet}
       </Table>

@@ -34,6 +34,7 @@
     <a class="muted" href={pageOf(subject)}>{service} /</a>
     {id}
   </h1>
+  <a class="related" href={link('instance', { id })}>Workers and activity</a>
   <a class="related" href={link('keys', { key })}>Record</a>
   {#if instance && mayWrite(key)}
     <button onclick={() => drain(namespace, service, instance, all)}>

@@ -1,5 +1,6 @@
 //! The timeline, as `folkmoot-oncall` derives it.
 
+use folkmoot_client::recipes::decode::Process;
 use folkmoot_oncall::timeline::{self, Event, Query};
 use serde::{Deserialize, Serialize};
 
@@ -31,6 +32,14 @@ pub struct Events {
     gap: Option<String>,
 }
 
+/// Returns whether an event names the instance, or one of its processes.
+fn is_about(event: &Event, id: &str) -> bool {
+    let Some(named) = &event.instance else { return false };
+    // The id of a registration may be an address, which looks like a process.
+    let process = Process::parse(named.as_bytes()).filter(|_| !event.subject.kind.has_namespace());
+    named == id || process.is_some_and(|process| process.instance == id)
+}
+
 /// Returns the newest events of a period, the oldest of them first.
 pub async fn list(
     caller: &Caller,
@@ -41,7 +50,7 @@ pub async fn list(
 
     let mut rows = Rows::new(view);
     let add = |event: &Event| {
-        if instance.is_none() || event.instance == instance {
+        if instance.as_ref().is_none_or(|id| is_about(event, id)) {
             rows.push(event);
         }
     };

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use folkmoot_client::{Client, Compare, Contender, ErrorKind, Is, LockStatus};
+use folkmoot_oncall::instance::holder_of;
 use futures_util::{StreamExt as _, stream};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -89,7 +90,11 @@ fn owner(contender: &Contender) -> String {
 }
 
 /// Returns a lock as JSON. Its `lease` is null if the lease has ended or cannot be read.
-async fn describe(store: &Client, LockStatus { name, holder, since_ms, waiters, kind }: LockStatus) -> Value {
+async fn describe(store: &Client, lock: LockStatus) -> Value {
+    let process = holder_of(store, &lock).await;
+    let LockStatus { name, holder, since_ms, waiters, kind } = lock;
+    let instance = process.map(|process| process.instance).filter(|_| !is_secret(&holder.key, &holder.owner));
+
     let with_keys = false;
     let lease = store.lease_ttl(holder.lease, with_keys).await.ok().flatten();
     let lease =
@@ -102,7 +107,7 @@ async fn describe(store: &Client, LockStatus { name, holder, since_ms, waiters, 
 
     json!({
         "name": short(name.as_bytes()), "key": Key::of(&holder.key), "holder": owner(&holder),
-        "kind": kind, "token": holder.revision, "since_ms": since_ms,
+        "instance": instance, "kind": kind, "token": holder.revision, "since_ms": since_ms,
         "lease": lease, "waiter_count": waiters.len(), "waiters": first_waiters,
     })
 }

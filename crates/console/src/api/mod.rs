@@ -5,6 +5,7 @@ mod access;
 mod cluster;
 mod config;
 mod events;
+mod instances;
 mod jobs;
 mod keys;
 mod locks;
@@ -90,6 +91,7 @@ calls! {
     Change Worker config::conclude;
     Change Worker config::delete;
     Read Data events::list;
+    Read Data instances::get;
     Read Data jobs::list;
     Read Data jobs::get;
     Change Data jobs::change;
