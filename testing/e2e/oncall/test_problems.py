@@ -121,13 +121,34 @@ def test_a_crash_loop_keeps_its_start_and_its_dismissal_beyond_its_window(store,
     assert first["revision"] <= first_failure
     store.run("problems", "dismiss", "loop")
 
-    # By then, the search needs more than one slice of the history.
+    # By then, the search needs more than one replay of the history.
     while time.time() < first["since_ms"] / 1000 + 3 * window_seconds:
         [later] = until(crash)
         assert (later["kind"], later["since_ms"], later["is_dismissed"]) == (kind, first["since_ms"], True)
 
     store.run("problems", "restore", "loop")
     assert not until(crash)[0]["is_dismissed"]
+
+
+def test_a_tiny_threshold_and_a_false_time_do_not_starve_the_search_for_other_starts(store):
+    def put_down(service):
+        record = {"Addr": "127.0.0.1:1", "Metadata": {"health": "DOWN", "since_ms": 1}}
+        store.run("put", f"services/default/{service}/a", json.dumps(record))
+
+    store.run("problems", "threshold", "service-lost", "1ms")
+    store.run("put", ".folkmoot/recipes/services/default/greedy/.threshold.service-flapping", "1")
+    starts = {}
+    for service in "greedy", "victim":
+        put_down(service)
+        starts[service] = store.revision()
+    # The history must be many thousand thresholds long.
+    time.sleep(10)
+    for service in starts:
+        store.run("del", f"services/default/{service}/a")
+
+    found = store.problems()
+    assert {problem["subject"]["name"]: problem["revision"] for problem in found} == starts
+    assert not any("begun earlier" in problem["cause"] for problem in found)
 
 
 def test_runs_that_deployments_interrupt_are_no_problem(store):

@@ -1,256 +1,266 @@
-//! Dates a problem by the first failure of its incident (decision 87).
+//! Dates a problem by the first failure since its subject last recovered (decision 87).
 //!
 //! A source sees only a few minutes of history, in which the start of a crash loop would move on. So the history of a
-//! subject that has a problem is read backwards, once, until it was quiet. Every reader finds the same start that way.
+//! subject that has a problem is replayed from before the incident. Every reader finds the same start that way.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use folkmoot_client::{ChangeCursor, Client, KeyChange, Keys, Result};
 use tokio::time::{Instant, timeout_at};
 
-use super::{Problem, Round, has_lasted, is_outage, millis};
-use crate::notes::FLAPPING_THRESHOLD_MAX;
-use crate::subject::Subject;
+use super::{Problem, ProblemKind, Round, has_lasted, is_outage, millis};
+use crate::notes::{FLAPPING_THRESHOLD_MAX, Notes};
+use crate::subject::{Subject, SubjectKind};
 
 /// Least number of failures, with a recovery between each two, that counts as flapping.
 pub(super) const FLAPS_MIN: usize = 3;
 /// A crash loop without a failure for this long is shown by the state that it has left.
 const RESTART_TIME_MAX: Duration = Duration::from_secs(60);
+const INSTANCE_RECOVERY_TIME: Duration = Duration::from_secs(60);
+/// A leader that never becomes healthy still leads for its start timeout, a minute by default.
+const LEADER_RECOVERY_TIME: Duration = Duration::from_secs(120);
 /// An incident is over after this many thresholds of flapping without a failure. Kubernetes waits for up to one default
 /// threshold before a restart.
 const QUIET_THRESHOLDS: i64 = 2;
 /// Longest search in one round. The next round continues it.
 const SEARCH_TIME_MAX: Duration = Duration::from_secs(2);
+/// A replay that began too late is repeated from this many times as far back, so few are needed at any threshold.
+const LOOKBACK_FACTOR: i64 = 4;
+const LOOKBACK_MS_MIN: i64 = 1000;
+/// The revision of a store's first write.
+const FIRST_WRITE: i64 = 2;
 /// Most incidents that are traced. The others keep the start that their source has found.
 const INCIDENTS_MAX: usize = 256;
-/// Most hosts whose failures are followed in one incident.
-const HOSTS_MAX: usize = 64;
-/// Most changes in one slice of the history. A search ends at a larger one.
-const SLICE_CHANGES_MAX: usize = 16_384;
+/// Most recently started processes of one subject. Any others count as recovered.
+const PROCESSES_MAX: usize = 256;
 /// The largest record that is read.
 const RECORD_BYTES_MAX: u32 = 64 << 10;
-/// Memory of an incident without its name, and of each entry of its lists.
+/// Memory of an incident without its name, and of each of its processes.
 const INCIDENT_BYTES: usize = 512;
-const ENTRY_BYTES: usize = 64;
+const PROCESS_BYTES: usize = 32;
 
 /// Returns whether a crash loop with its last failure at this time is still under way.
 pub(super) fn is_looping(failed_ms: Option<i64>, now_ms: i64) -> bool {
     !has_lasted(failed_ms, RESTART_TIME_MAX, now_ms)
 }
 
-/// A revision with its time.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+/// A revision with its time on the store's clock.
+#[derive(Clone, Copy)]
 pub(super) struct Point {
-    pub revision: i64,
-    pub time_ms: i64,
+    revision: i64,
+    time_ms: i64,
 }
 
 impl Point {
-    pub fn new(revision: i64, time_ms: Option<i64>) -> Option<Self> {
-        Some(Self { revision, time_ms: time_ms? })
+    pub fn of(change: &KeyChange) -> Option<Self> {
+        Some(Self { revision: change.revision, time_ms: change.stamp.time_ms? })
     }
 }
 
-/// What a change of a record means for an incident.
+/// What a change of a record means for an incident. A quick restart is both a failure and a start.
 pub(super) struct Change {
     pub at: Point,
-    /// Hash of the host.
-    pub host: u64,
-    /// For a failure, the time since which the process had not been working.
-    pub failing_since_ms: Option<i64>,
-    /// Whether a new process has started right after this failure.
-    pub is_restart: bool,
+    /// Tells the subject's records apart.
+    pub record: u64,
+    pub was_healthy: bool,
+    pub was_down: bool,
+    pub is_failure: bool,
+    pub is_orderly_stop: bool,
     /// Whether a process has started or become healthy.
-    pub is_recovery: bool,
-    /// Whether the process was healthy until then, or has stopped in order. No outage reaches further back.
-    pub was_well: bool,
+    pub is_start: bool,
+    pub is_healthy: bool,
 }
 
-/// The present state of a subject, which decides what belongs to its incident.
+/// The two ways in which an incident ends.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Symptom {
-    /// An election has no candidate. Its start moves only if a loop has led to that.
-    Vacancy,
-    /// Too few instances are healthy. The failures since one last was belong to the outage.
-    Outage,
-    /// Failures repeat on one host. Those of different hosts are unrelated.
-    HostFlaps,
-    /// Failures repeat, whatever their host.
-    AllFlap,
+pub(super) struct Limits {
+    /// A process stays healthy for this long.
+    recovery_ms: i64,
+    /// Nothing fails for this long.
+    quiet_ms: i64,
 }
 
-/// Failures that follow each other without a quiet period.
-struct Streak {
+impl Limits {
+    pub fn of(subject: &Subject, notes: &Notes) -> Self {
+        let (kind, recovery_time) = match subject.kind {
+            SubjectKind::Election => (ProblemKind::ElectionFlapping, LEADER_RECOVERY_TIME),
+            _ => (ProblemKind::ServiceFlapping, INSTANCE_RECOVERY_TIME),
+        };
+        let threshold = notes.threshold(subject, kind).min(FLAPPING_THRESHOLD_MAX);
+        Self {
+            recovery_ms: millis(recovery_time.min(threshold)),
+            quiet_ms: QUIET_THRESHOLDS * millis(threshold),
+        }
+    }
+}
+
+/// The failures of one incident.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Streak {
+    /// The end of the previous incident; `None` if the replay began after that.
+    boundary: Option<Point>,
     first: Option<Point>,
-    /// An earlier failure joins the streak if it lies after this time.
-    reach_ms: i64,
+    /// The first failure since a process was last healthy, however briefly.
+    first_of_outage: Option<Point>,
+    /// A failure before this time continues the streak.
+    open_until_ms: i64,
     flaps: usize,
-    /// Whether a recovery precedes the first failure.
-    has_recovered: bool,
+    awaits_start: bool,
 }
 
 impl Streak {
-    fn new(reach_ms: i64) -> Self {
-        Self { first: None, reach_ms, flaps: 0, has_recovered: true }
-    }
-
-    fn prepend(&mut self, change: &Change, quiet_ms: i64) {
-        if let Some(since_ms) = change.failing_since_ms
-            && change.at.time_ms > self.reach_ms
-        {
-            self.first = Some(change.at);
-            self.reach_ms = self.reach_ms.min(since_ms.saturating_sub(quiet_ms));
-            self.flaps += usize::from(self.has_recovered || change.is_restart);
-            self.has_recovered = false;
-        }
-        self.has_recovered |= change.is_recovery;
-    }
-}
-
-/// Finds the start of an incident in the changes of its subject, newest first. No I/O.
-pub(super) struct Trace {
-    /// The point from which the history is read backwards.
-    pub origin: Point,
-    symptom: Symptom,
-    quiet_ms: i64,
-    /// By host, or one for all.
-    streaks: BTreeMap<Option<u64>, Streak>,
-    /// The failures since the subject was last well.
-    outage: Streak,
-    is_in_outage: bool,
-}
-
-impl Trace {
-    /// Begins at the last failure, or at the start of `problem` if that is later. `threshold` is that of flapping.
-    pub fn new(
-        problem: &Problem,
-        last_failure: Option<Point>,
-        symptom: Symptom,
-        threshold: Duration,
-    ) -> Option<Self> {
-        let origin = Point::new(problem.revision, problem.since_ms).max(last_failure)?;
-        let quiet_ms = QUIET_THRESHOLDS * millis(threshold.min(FLAPPING_THRESHOLD_MAX));
-        Some(Self {
-            origin,
-            symptom,
-            quiet_ms,
-            streaks: BTreeMap::new(),
-            outage: Streak::new(origin.time_ms.saturating_sub(quiet_ms)),
-            is_in_outage: symptom == Symptom::Outage,
-        })
-    }
-
-    /// Adds the change before those that were added so far.
-    pub fn prepend(&mut self, change: &Change) {
-        if self.is_in_outage {
-            self.outage.prepend(change, self.quiet_ms);
-            self.is_in_outage = !change.was_well;
-        }
-
-        let host = (self.symptom != Symptom::AllFlap).then_some(change.host);
-        if change.failing_since_ms.is_some() && self.streaks.len() < HOSTS_MAX {
-            self.streaks.entry(host).or_insert(Streak::new(self.outage.reach_ms));
-        }
-        if let Some(streak) = self.streaks.get_mut(&host) {
-            streak.prepend(change, self.quiet_ms);
-        }
-    }
-
-    /// Returns the time up to which changes no longer matter.
-    pub fn reach_ms(&self) -> i64 {
-        self.streaks.values().map(|streak| streak.reach_ms).fold(self.outage.reach_ms, i64::min)
-    }
-
-    fn start_of_loop(&self) -> Option<Point> {
-        let loops = self.streaks.values().filter(|streak| streak.flaps >= FLAPS_MIN);
-        loops.filter_map(|streak| streak.first).min()
-    }
-
-    fn is_loop(&self) -> bool {
-        matches!(self.symptom, Symptom::HostFlaps | Symptom::AllFlap) || self.start_of_loop().is_some()
-    }
-
-    /// Moves the start of `problem` back to the first failure that was found.
+    /// Sets the start of `problem`, with which a dismissal is compared.
     pub fn date(&self, problem: &mut Problem) {
-        let start_of_loop = self.start_of_loop();
-        let Some(start) = start_of_loop.into_iter().chain(self.outage.first).min() else { return };
-        // At the same revision, the store's time replaces the one that an instance has stated.
-        if start.revision <= problem.revision || (problem.since_ms.is_none() && start_of_loop.is_some()) {
+        let is_loop = self.flaps >= FLAPS_MIN;
+        let start = if problem.kind.is_flapping() {
+            // This can be later than the source's start, whose window may span a recovery.
+            self.first.or(self.boundary)
+        } else if problem.since_ms >= Some(self.open_until_ms) {
+            None
+        } else if is_loop {
+            problem.add_to_cause("It has failed repeatedly.");
+            self.first.filter(|first| first.revision <= problem.revision || problem.since_ms.is_none())
+        } else if problem.subject.kind == SubjectKind::Service {
+            // At the same revision, the store's time replaces the one that an instance has stated.
+            self.first_of_outage.filter(|first| first.revision <= problem.revision)
+        } else {
+            None
+        };
+
+        if let Some(start) = start {
             problem.revision = start.revision;
             problem.since_ms = Some(start.time_ms);
         }
-        if start_of_loop.is_some() && !problem.kind.is_flapping() {
-            problem.add_to_cause("It has failed repeatedly.");
-        }
     }
 }
 
-/// A trace, and its position in the history. The store lists changes oldest first, so they are read in slices.
-struct Incident {
+/// Follows the changes of a subject, oldest first. No I/O.
+pub(super) struct Trace {
+    limits: Limits,
+    begins_ms: i64,
+    /// By record, for the processes that have recently become healthy.
+    healthy_since_ms: BTreeMap<u64, i64>,
+    pub streak: Streak,
+}
+
+impl Trace {
+    pub fn new(limits: Limits, begins_ms: i64) -> Self {
+        let streak = Streak { open_until_ms: begins_ms.saturating_add(limits.quiet_ms), ..Streak::default() };
+        Self { limits, begins_ms, healthy_since_ms: BTreeMap::new(), streak }
+    }
+
+    pub fn add(&mut self, change: &Change) {
+        let Self { limits, streak, healthy_since_ms, .. } = self;
+        let now_ms = change.at.time_ms;
+        let is_stable = |since_ms: i64| now_ms.saturating_sub(since_ms) >= limits.recovery_ms;
+
+        let since_ms = healthy_since_ms.remove(&change.record).unwrap_or(self.begins_ms);
+        let had_recovered = change.was_healthy && is_stable(since_ms);
+        let was_quiet = change.is_failure && !change.was_down && now_ms >= streak.open_until_ms;
+        if had_recovered || was_quiet {
+            *streak = Streak { boundary: Some(change.at), ..Streak::default() };
+        }
+        if change.was_healthy || change.is_orderly_stop {
+            streak.first_of_outage = None;
+        }
+
+        if change.is_failure {
+            streak.first.get_or_insert(change.at);
+            streak.first_of_outage.get_or_insert(change.at);
+            streak.open_until_ms = now_ms.saturating_add(limits.quiet_ms);
+            streak.flaps += usize::from(!streak.awaits_start);
+            streak.awaits_start = true;
+        }
+        streak.awaits_start &= !change.is_start;
+
+        healthy_since_ms.retain(|_, since_ms| !is_stable(*since_ms));
+        if change.is_healthy && healthy_since_ms.len() < PROCESSES_MAX {
+            healthy_since_ms.insert(change.record, now_ms);
+        }
+    }
+
+    /// Returns whether the incident may have begun before the trace did.
+    pub fn is_too_short(&self) -> bool {
+        self.streak.boundary.is_none() && self.streak.first.is_some()
+    }
+}
+
+/// A trace, and its position in the history.
+struct Replay {
     trace: Trace,
-    /// The newest point that is known to belong to the incident.
-    latest: Point,
-    /// The end of the next slice; `None` once the search is over.
-    unread: Option<Point>,
-    cursor: Option<ChangeCursor>,
-    slice: Vec<Change>,
-}
-
-impl Incident {
-    fn new(trace: Trace, now_ms: i64) -> Self {
-        let latest = trace.origin;
-        // The time may come from the clock of an instance.
-        let unread = Some(Point { time_ms: latest.time_ms.min(now_ms), ..latest });
-        Self { trace, latest, unread, cursor: None, slice: Vec::new() }
-    }
-
-    /// Returns whether a failure at this time would continue the incident.
-    fn is_open_at(&self, time_ms: i64) -> bool {
-        self.trace.is_loop() && time_ms.saturating_sub(self.latest.time_ms) < self.trace.quiet_ms
-    }
-
-    /// Reads slices until the subject was quiet. After a cancellation, the next call continues.
-    async fn search(&mut self, client: &Client, keys: &Keys, decode: Decode, oldest: i64) -> Result<()> {
-        while let Some(end) = self.unread {
-            let begins_ms = self.trace.reach_ms().max(end.time_ms.saturating_sub(self.trace.quiet_ms));
-            if begins_ms >= end.time_ms || end.revision <= oldest {
-                break;
-            }
-
-            let first_revision = client.revision_since(keys, begins_ms).await?;
-            let mut cursor = self.cursor.unwrap_or(first_revision.into());
-            while cursor.revision <= end.revision {
-                let page = client.changes(std::slice::from_ref(keys), cursor, RECORD_BYTES_MAX).await?;
-                let changes = page.changes.iter().filter(|change| change.revision <= end.revision);
-                self.slice.extend(changes.filter_map(decode));
-                if self.slice.len() > SLICE_CHANGES_MAX {
-                    return Ok(());
-                }
-                cursor = page.next;
-                self.cursor = Some(cursor);
-                if !page.more {
-                    break;
-                }
-            }
-
-            self.slice.drain(..).rev().for_each(|change| self.trace.prepend(&change));
-            self.cursor = None;
-            self.unread = Some(Point { revision: end.revision.min(first_revision - 1), time_ms: begins_ms });
-        }
-        Ok(())
-    }
+    lookback_ms: i64,
+    first_revision: i64,
+    cursor: ChangeCursor,
 }
 
 /// Interprets a change of a subject's records; `None` if it doesn't matter.
 type Decode = fn(&KeyChange) -> Option<Change>;
 
+/// The search for the start of one subject's incident.
+struct Search {
+    limits: Limits,
+    /// Revision of the subject's last change.
+    target: i64,
+    replay: Option<Replay>,
+    /// The result of the last replay that has reached `target`.
+    streak: Option<Streak>,
+    is_done: bool,
+}
+
+impl Search {
+    /// Reads one page of the history. May be cancelled.
+    async fn advance(&mut self, client: &Client, keys: &Keys, decode: Decode) -> Result<()> {
+        let ranges = std::slice::from_ref(keys);
+        let Some(replay) = &mut self.replay else {
+            // Ask the store for the time, because that of the problem may come from a client.
+            let value_bytes_max = 1;
+            let page = client.changes(ranges, self.target, value_bytes_max).await?;
+            let Some(end) = page.changes.first().and_then(Point::of) else {
+                self.is_done = true;
+                return Ok(());
+            };
+            return self.rewind(client, keys, end.time_ms, self.limits.quiet_ms.max(LOOKBACK_MS_MIN)).await;
+        };
+
+        let page = client.changes(ranges, replay.cursor, RECORD_BYTES_MAX).await?;
+        if replay.cursor.revision < page.compact_revision {
+            // The gap may contain a recovery.
+            replay.trace = Trace::new(self.limits, replay.trace.begins_ms);
+        }
+        page.changes.iter().filter_map(decode).for_each(|change| replay.trace.add(&change));
+        replay.cursor = page.next;
+        if page.more && page.next.revision <= self.target {
+            return Ok(());
+        }
+
+        self.streak = Some(replay.trace.streak);
+        if replay.trace.is_too_short() && replay.first_revision > page.compact_revision.max(FIRST_WRITE) {
+            let from_ms = replay.trace.begins_ms;
+            let lookback_ms = replay.lookback_ms.saturating_mul(LOOKBACK_FACTOR);
+            return self.rewind(client, keys, from_ms, lookback_ms).await;
+        }
+        self.is_done = true;
+        Ok(())
+    }
+
+    async fn rewind(&mut self, client: &Client, keys: &Keys, from_ms: i64, lookback_ms: i64) -> Result<()> {
+        let begins_ms = from_ms.saturating_sub(lookback_ms).max(1);
+        let revision = client.revision_since(keys, begins_ms).await?;
+        // Imported revisions have no time, so no lookback reaches them.
+        let first_revision = if begins_ms == 1 { FIRST_WRITE } else { revision };
+        let trace = Trace::new(self.limits, begins_ms);
+        self.replay = Some(Replay { trace, lookback_ms, first_revision, cursor: revision.into() });
+        Ok(())
+    }
+}
+
 /// The incidents of one source.
 #[derive(Default)]
-pub(super) struct Incidents(BTreeMap<Subject, Incident>);
+pub(super) struct Incidents(BTreeMap<Subject, Search>);
 
 impl Incidents {
-    /// Dates the problems for which `trace_of` returns a trace, and the keys whose history it needs.
+    /// Dates the problems for which `history_of` returns the subject's keys, and the revision of their last change.
     ///
     /// # Errors
     /// Fails only if the store is unreachable. Without a readable history, as on etcd, a problem keeps its start.
@@ -258,55 +268,69 @@ impl Incidents {
         &mut self,
         round: &Round<'_>,
         found: &mut [Problem],
-        trace_of: impl Fn(&Problem) -> Option<(Trace, Keys)>,
+        history_of: impl Fn(&Problem) -> Option<(Keys, i64)>,
         decode: Decode,
     ) -> Result<()> {
-        // A slow crash loop has no problem while its process runs.
-        self.0.retain(|subject, incident| {
-            incident.is_open_at(round.now_ms) || found.iter().any(|problem| problem.subject == *subject)
+        self.0.retain(|subject, search| {
+            // A slow crash loop has no problem while its process runs.
+            let is_open = search.streak.is_some_and(|streak| round.now_ms < streak.open_until_ms);
+            let is_needed = is_open || found.iter().any(|problem| problem.subject == *subject);
+            is_needed && search.limits == Limits::of(subject, round.notes)
         });
 
-        let deadline = Instant::now() + round.time_for_history().min(SEARCH_TIME_MAX);
+        let mut traced = Vec::new();
+        let mut queue = VecDeque::new();
         for problem in found {
-            let Some((trace, keys)) = trace_of(problem) else { continue };
-            let Some(incident) = self.continue_or_begin(&problem.subject, trace, round.now_ms) else {
-                continue;
-            };
-
-            if Instant::now() < deadline {
-                let search = incident.search(round.client, &keys, decode, round.compact_revision.max(1));
-                let outcome = timeout_at(deadline, search).await;
-                match outcome {
-                    Ok(Err(error)) if is_outage(&error) => return Err(error),
-                    Ok(_) => {
-                        incident.unread = None;
-                        incident.slice = Vec::new();
-                    }
-                    Err(_) => {}
-                }
+            let Some((keys, last_change)) = history_of(problem) else { continue };
+            let target = last_change.max(problem.revision);
+            if target > 0 && round.has_history_of(target) {
+                self.set_target(&problem.subject, target, round.notes);
+                queue.push_back((problem.subject.clone(), keys));
+                traced.push(problem);
             }
-            incident.trace.date(problem);
+        }
+
+        // The searches take turns, so that one tenant's long history doesn't starve the others.
+        let deadline = Instant::now() + round.time_for_history().min(SEARCH_TIME_MAX);
+        while let Some((subject, keys)) = queue.pop_front() {
+            let Some(search) = self.0.get_mut(&subject).filter(|search| !search.is_done) else { continue };
+            let outcome = timeout_at(deadline, search.advance(round.client, &keys, decode)).await;
+            match outcome {
+                Ok(Ok(())) => queue.push_back((subject, keys)),
+                Ok(Err(error)) if is_outage(&error) => return Err(error),
+                Ok(Err(_)) => search.is_done = true,
+                Err(_) => break,
+            }
+        }
+
+        for problem in traced {
+            let search = self.0.get(&problem.subject);
+            if let Some(streak) = search.and_then(|search| search.streak) {
+                streak.date(problem);
+            }
+            if search.is_none_or(|search| !search.is_done) {
+                problem.add_to_cause("It may have begun earlier.");
+            }
         }
         Ok(())
     }
 
-    /// Returns the incident to which the origin of `trace` belongs; `None` if there's no room for a new one.
-    fn continue_or_begin(&mut self, subject: &Subject, trace: Trace, now_ms: i64) -> Option<&mut Incident> {
-        let origin = trace.origin;
-        let incident = match self.0.remove(subject) {
-            Some(known) if known.latest == origin || known.is_open_at(origin.time_ms) => {
-                Incident { latest: origin, ..known }
-            }
-            _ if self.0.len() >= INCIDENTS_MAX => return None,
-            _ => Incident::new(trace, now_ms),
-        };
-        Some(self.0.entry(subject.clone()).or_insert(incident))
+    /// Continues the subject's search, or begins one if there's room.
+    fn set_target(&mut self, subject: &Subject, target: i64, notes: &Notes) {
+        if self.0.get(subject).is_some_and(|search| search.target >= target) {
+            return;
+        }
+        let replay = self.0.remove(subject).and_then(|search| search.replay);
+        if self.0.len() < INCIDENTS_MAX {
+            let limits = Limits::of(subject, notes);
+            self.0.insert(subject.clone(), Search { limits, target, replay, streak: None, is_done: false });
+        }
     }
 
     pub fn bytes_held(&self) -> usize {
-        let bytes = |(subject, incident): (&Subject, &Incident)| {
-            let entries = incident.trace.streaks.len() + incident.slice.capacity();
-            INCIDENT_BYTES + subject.namespace.len() + subject.name.len() + entries * ENTRY_BYTES
+        let bytes = |(subject, search): (&Subject, &Search)| {
+            let processes = search.replay.as_ref().map_or(0, |replay| replay.trace.healthy_since_ms.len());
+            INCIDENT_BYTES + subject.namespace.len() + subject.name.len() + processes * PROCESS_BYTES
         };
         self.0.iter().map(bytes).sum()
     }

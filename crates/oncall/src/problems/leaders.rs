@@ -6,7 +6,7 @@ use std::time::Duration;
 use folkmoot_client::recipes::decode::Process;
 use folkmoot_client::{CATALOG_PREFIX, ChangeCursor, KeyChange, Keys, Result};
 
-use super::incidents::{Change, FLAPS_MIN, Incidents, Point, Symptom, Trace, is_looping};
+use super::incidents::{Change, FLAPS_MIN, Incidents, Point, is_looping};
 use super::{Problem, ProblemKind, Round, millis};
 use crate::ending;
 use crate::notes::{FLAPPING_THRESHOLD_MAX, Notes};
@@ -82,15 +82,11 @@ impl Leaders {
             }
         }
 
-        let trace_of = |problem: &Problem| {
-            let subject = &problem.subject;
-            let failed =
-                last_failure(subject).and_then(|failure| Point::new(failure.revision, failure.time_ms));
-            let symptom = if problem.kind == KIND { Symptom::AllFlap } else { Symptom::Vacancy };
-            let trace = Trace::new(problem, failed, symptom, round.notes.threshold(subject, KIND))?;
-            Some((trace, Keys::one(format!("{CATALOG_PREFIX}{}election", subject.prefix()?))))
+        let history_of = |problem: &Problem| {
+            let record = Keys::one(format!("{CATALOG_PREFIX}{}election", problem.subject.prefix()?));
+            Some((record, last_failure(&problem.subject).map_or(0, |failure| failure.revision)))
         };
-        self.incidents.date(round, found, trace_of, incident_change).await
+        self.incidents.date(round, found, history_of, incident_change).await
     }
 
     pub fn bytes_held(&self) -> usize {
@@ -179,16 +175,24 @@ fn new_failure(change: &KeyChange) -> Option<String> {
 }
 
 fn incident_change(change: &KeyChange) -> Option<Change> {
-    new_failure(change)?;
-    let at = Point::new(change.revision, change.stamp.time_ms)?;
-    // Only a new leader can fail again, so each failure follows a recovery.
+    let is_leading = |record: Option<&[u8]>| record.is_some() && ending::failure_of_leader(record).is_none();
+    let was_healthy = is_leading(change.previous.as_deref());
+    let is_healthy = is_leading(change.value.as_deref());
+    if was_healthy && is_healthy {
+        return None;
+    }
+
+    let is_failure = new_failure(change).is_some();
     Some(Change {
-        at,
-        host: 0,
-        failing_since_ms: Some(at.time_ms),
-        is_restart: false,
-        is_recovery: true,
-        was_well: true,
+        at: Point::of(change)?,
+        record: 0,
+        was_healthy,
+        was_down: false,
+        is_failure,
+        is_orderly_stop: was_healthy && !is_failure,
+        // Only a new leader can fail again.
+        is_start: true,
+        is_healthy,
     })
 }
 
@@ -197,6 +201,7 @@ mod tests {
     use folkmoot_client::Stamp;
 
     use super::*;
+    use crate::problems::incidents::{Limits, Trace};
 
     fn change(previous: &'static str, value: Option<&'static str>, is_expiry: bool) -> KeyChange {
         KeyChange {
@@ -204,6 +209,25 @@ mod tests {
             value: value.map(Into::into),
             stamp: Stamp { time_ms: Some(0), is_expiry, ..Stamp::default() },
             ..KeyChange::default()
+        }
+    }
+
+    #[test]
+    fn an_incident_outlasts_leaders_that_miss_their_start_timeout_but_not_one_that_works() {
+        let mut problem = Problem::new(KIND, Subject::new(SubjectKind::Election, "report"), 0, None, "");
+        let mut trace = Trace::new(Limits::of(&problem.subject, &Notes::default()), 0);
+        let mut elected_ms = 0;
+        for (failed_ms, since_ms) in [(70_000, 70_000), (140_000, 70_000), (260_000, 260_000)] {
+            let term =
+                [(elected_ms, change("hung", Some(""), false)), (failed_ms, change("", Some("hung"), false))];
+            for (time_ms, mut change) in term {
+                change.stamp.time_ms = Some(time_ms);
+                trace.add(&incident_change(&change).unwrap());
+            }
+            elected_ms = failed_ms;
+
+            trace.streak.date(&mut problem);
+            assert_eq!(problem.since_ms, Some(since_ms));
         }
     }
 

@@ -325,7 +325,6 @@ impl Service {
 
 /// Returns what the change of an instance means for an incident.
 pub(super) fn incident_change(change: &KeyChange) -> Option<Change> {
-    let at = Point::new(change.revision, change.stamp.time_ms)?;
     let former = ending::instance_before(change);
     let current = ending::instance_after(change);
     let before = former.as_ref().map(State::of);
@@ -337,15 +336,16 @@ pub(super) fn incident_change(change: &KeyChange) -> Option<Change> {
 
     let is_deletion = change.value.is_none();
     let is_crash = is_restart || (is_deletion && ending::of_instance(change) != Ending::Orderly);
-    let down = former.as_ref().filter(|instance| instance.health == Health::Down && instance.since_ms > 0);
-    let since_ms = down.map_or(at.time_ms, |instance| instance.since_ms.min(at.time_ms));
+    let is_healthy = after == Some(State::Healthy);
     Some(Change {
-        at,
-        host: BuildHasherDefault::<DefaultHasher>::default().hash_one(current.or(former)?.host),
-        failing_since_ms: (is_crash || after == Some(State::Down)).then_some(since_ms),
-        is_restart,
-        is_recovery: !is_restart && (before.is_none() || after == Some(State::Healthy)),
-        was_well: before == Some(State::Healthy) || (is_deletion && !is_crash),
+        at: Point::of(change)?,
+        record: BuildHasherDefault::<DefaultHasher>::default().hash_one(&change.key),
+        was_healthy: before == Some(State::Healthy),
+        was_down: before == Some(State::Down),
+        is_failure: is_crash || after == Some(State::Down),
+        is_orderly_stop: is_deletion && !is_crash,
+        is_start: is_restart || before.is_none() || is_healthy,
+        is_healthy,
     })
 }
 

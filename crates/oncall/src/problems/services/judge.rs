@@ -10,7 +10,7 @@ use folkmoot_client::recipes::registry::KEEP_EXPIRED_MAX;
 use super::facts::{Departure, Moment, Record, Service, State, Step, describe};
 use crate::ending::Ending;
 use crate::notes::Notes;
-use crate::problems::incidents::{FLAPS_MIN, Point, Symptom, Trace, is_looping};
+use crate::problems::incidents::{FLAPS_MIN, is_looping};
 use crate::problems::{Problem, ProblemKind, Severity, has_lasted, is_remembered, millis};
 use crate::subject::Subject;
 
@@ -92,19 +92,6 @@ impl Case<'_> {
             (outage, flapping) => outage.or(flapping),
         };
         trouble.into_iter().chain(self.damaged_records())
-    }
-
-    /// Begins the search for the first failure behind a problem of this service.
-    pub fn trace(&self, problem: &Problem) -> Option<Trace> {
-        let symptom = match problem.kind {
-            ProblemKind::ServiceLost | ProblemKind::ServiceDown | ProblemKind::ServiceBelowMinimum => {
-                Symptom::Outage
-            }
-            ProblemKind::ServiceFlapping => self.flaps()?.0,
-            _ => return None,
-        };
-        let last_failure = self.last_failure().and_then(|at| Point::new(at.revision, at.time_ms));
-        Trace::new(problem, last_failure, symptom, self.threshold(ProblemKind::ServiceFlapping))
     }
 
     fn last_failure(&self) -> Option<Moment> {
@@ -291,7 +278,7 @@ impl Case<'_> {
     }
 
     /// Returns the repeated failures within the threshold, on one host or across the service.
-    fn flaps(&self) -> Option<(Symptom, Vec<&Step>)> {
+    fn flaps(&self) -> Option<Vec<&Step>> {
         let kind = ProblemKind::ServiceFlapping;
         let begins_ms = self.now_ms.saturating_sub(millis(self.threshold(kind)));
         let recent = self.service.steps.iter().filter(|step| step.at.time_ms > Some(begins_ms));
@@ -305,15 +292,15 @@ impl Case<'_> {
 
         // Among many instances, failures on different hosts are routine.
         let concerns_all = of_service.failures.len() >= self.service.instances();
-        let of_all = concerns_all.then_some((Symptom::AllFlap, of_service.failures));
-        let of_hosts = by_host.into_values().map(|flaps| (Symptom::HostFlaps, flaps.failures));
+        let of_all = concerns_all.then_some(of_service.failures);
+        let of_hosts = by_host.into_values().map(|flaps| flaps.failures);
         // The last of equals wins, so a loop on one host is not mixed up with the failures of others.
-        let worst = of_all.into_iter().chain(of_hosts).max_by_key(|(_, failures)| failures.len());
-        worst.filter(|(_, failures)| failures.len() >= FLAPS_MIN)
+        let worst = of_all.into_iter().chain(of_hosts).max_by_key(Vec::len);
+        worst.filter(|failures| failures.len() >= FLAPS_MIN)
     }
 
     fn flapping(&self) -> Option<Problem> {
-        let (_, failures) = self.flaps()?;
+        let failures = self.flaps()?;
         let start = failures.first()?.at;
         let last = failures.last()?.failure.as_ref()?;
         let (severity, fact) = if self.has_steady_instance(start) {

@@ -136,14 +136,13 @@ impl Services {
             ));
         }
 
-        let trace_of = |problem: &Problem| {
-            let subject = &problem.subject;
-            let service = registry.services.get(subject)?;
-            let minimum = expected.get(subject).copied().unwrap_or(0);
-            let case = Case { subject, service, minimum, notes: round.notes, now_ms: round.now_ms };
-            Some((case.trace(problem)?, Keys::prefix(subject.prefix()?)))
+        let history_of = |problem: &Problem| {
+            let is_symptom = problem.kind.subject_kind() == Some(SubjectKind::Service);
+            let service = registry.services.get(&problem.subject).filter(|_| is_symptom)?;
+            let last_change = service.steps.back().map_or(0, |step| step.at.revision);
+            Some((Keys::prefix(problem.subject.prefix()?), last_change))
         };
-        self.incidents.date(round, found, trace_of, facts::incident_change).await?;
+        self.incidents.date(round, found, history_of, facts::incident_change).await?;
         self.date_by_declarations(round, found).await
     }
 

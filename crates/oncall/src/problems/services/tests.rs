@@ -13,6 +13,7 @@ use super::parse_key;
 use crate::ending;
 use crate::notes::Notes;
 use crate::problems::ProblemKind::{self, *};
+use crate::problems::incidents::{Limits, Trace};
 use crate::problems::{Problem, Severity, millis};
 use crate::subject::Subject;
 
@@ -124,20 +125,16 @@ impl Story {
     /// Returns the problem with the start that a new search in the history finds.
     fn incident(&self) -> Option<Problem> {
         let mut problem = self.problems().pop()?;
-        let case = Case {
-            subject: &problem.subject,
-            service: &self.followed,
-            minimum: self.minimum,
-            notes: &Notes::default(),
-            now_ms: self.now_ms(),
+        let replay = |lookback_ms: i64| {
+            let begins_ms = self.history.last().unwrap().stamp.time_ms.unwrap() - lookback_ms;
+            let mut trace = Trace::new(Limits::of(&problem.subject, &Notes::default()), begins_ms);
+            let recent = self.history.iter().filter(|change| change.stamp.time_ms >= Some(begins_ms));
+            recent.filter_map(incident_change).for_each(|change| trace.add(&change));
+            trace
         };
-        let mut trace = case.trace(&problem)?;
-        for change in self.history.iter().rev().filter_map(incident_change) {
-            if change.at.revision <= trace.origin.revision && change.at.time_ms > trace.reach_ms() {
-                trace.prepend(&change);
-            }
-        }
-        trace.date(&mut problem);
+        let trace =
+            (0..20).map(|doublings| replay(600_000 << doublings)).find(|trace| !trace.is_too_short())?;
+        trace.streak.date(&mut problem);
         Some(problem)
     }
 
@@ -423,6 +420,40 @@ proptest! {
             prop_assert_eq!(shown(&mixed), shown(&expiring));
         }
         prop_assert_eq!(mixed.kinds(), [ServiceFlapping]);
+    }
+
+    #[test]
+    fn a_dismissal_hides_no_outage_after_a_recovery_while_another_replica_keeps_crashing(
+        loop_health in "UP|STARTING",
+        loop_seconds in 30..250_i64,
+        crashes in 2..20,
+        ending in 0..3,
+        seconds_later in 10..200_i64,
+    ) {
+        let keep_crashing = |story: &mut Story, crashes| {
+            for _ in 0..crashes {
+                story.skip(loop_seconds).set("a", &loop_health).skip(2).crash("a");
+            }
+        };
+        let mut story = Story::declared(1);
+        keep_crashing(story.set("b", "UP"), 3);
+        keep_crashing(story.crash("b"), 3);
+        let first = story.skip(10).incident().unwrap();
+        let path = "services/default/api/.dismissed.service-down";
+        let notes = Notes::default().with(path, &story.now_ms().to_string(), story.history.len() as i64 + 1);
+        prop_assert!(notes.is_dismissed(&first, story.now_ms()));
+
+        keep_crashing(story.set("b", "UP"), crashes);
+        let ended_ms = story.now_ms();
+        match ending {
+            0 => story.crash("b"),
+            1 => story.set("b", "DOWN"),
+            _ => story.stop("b"),
+        };
+
+        let second = story.skip(seconds_later).incident().unwrap();
+        prop_assert_eq!(second.since_ms, Some(ended_ms));
+        prop_assert!(!notes.is_dismissed(&second, story.now_ms()));
     }
 
     #[test]
