@@ -63,6 +63,18 @@ test('the view of an instance says what a limit or a permission has left out', a
   expect(await show(stage, 'web-1', '--user=kim:kim')).toMatchObject({ registrations: [{ id: 'web-1' }], gaps: [gap] })
 })
 
+test('a generated id leads to its registration, and back', async ({ stage, page }) => {
+  await stage.members()
+  const wrapper = { FOLKMOOT_DEFAULT_INSTANCE_ID: 'vm-1' }
+  stage.start('registry register web h:80'.split(' '), wrapper)
+  stage.start('registry register web h:81 -- false'.split(' '), wrapper)
+  stage.start('lock --ttl 60 import'.split(' '), wrapper)
+
+  await expect(async () => expect((await show(stage, 'vm-1-80')).holdings).toHaveLength(1)).toPass()
+  await stage.open('instance?id=vm-1')
+  await expect(page.getByRole('region', { name: 'Events' })).toContainText('vm-1-81')
+})
+
 test('a problem names its instance, and links to it', async ({ stage, page, ui }) => {
   await stage.members()
   await stage.run('problems threshold election-without-candidate 0s')

@@ -59,7 +59,7 @@ func (r Registry) newKeeper(registration *Registration, chosen *settings) *keepe
 	}
 }
 
-func (k *keeper) name() string { return k.instance.Service + "/" + k.writer.last.instance.ID }
+func (k *keeper) name() string { return k.instance.Service + "/" + k.id }
 
 // start runs the keeper. The channel receives the result of Register.
 func (k *keeper) start() <-chan error {
@@ -72,11 +72,6 @@ func (k *keeper) start() <-chan error {
 		defer removeHook()
 
 		err := k.begin(life)
-		k.id = k.writer.last.instance.ID
-		if k.onConflict == Suffix {
-			// A caller that has asked for a suffix relies on the id, so it no longer changes.
-			k.ids = []string{k.id}
-		}
 		begun <- err
 		if err == nil {
 			k.store.Go(func(context.Context) { k.runChecks(life) })
@@ -109,12 +104,6 @@ func (k *keeper) begin(ctx context.Context) error {
 		return err
 	}
 
-	if k.onConflict == Suffix {
-		// It's unknown which ids are free, so take the one with the whole address. The attempt may have put a record
-		// under another.
-		k.leaveSession()
-		k.writer.last.instance.ID = k.ids[len(k.ids)-1]
-	}
 	k.store.Logger().Warn("instance not registered yet, retrying in the background", "name", k.name(), "error", err)
 	return nil
 }
@@ -153,11 +142,7 @@ func (k *keeper) run(ctx context.Context) {
 
 func (k *keeper) registerAgain(ctx context.Context) error {
 	before := k.epoch
-	earlierName := k.name()
 	err := k.register(ctx, Fail)
-	if k.name() != earlierName {
-		k.store.Logger().Warn("id changed, because another instance had taken it", "name", k.name(), "earlier_name", earlierName)
-	}
 
 	// The last place in the queue is for a conflict.
 	if k.epoch > before && len(k.events) < eventsMax {
@@ -195,7 +180,7 @@ func (k *keeper) register(ctx context.Context, onConflict OnConflict) error {
 		return k.afterWrite(ctx, k.writer.write(ctx, Fail))
 	}
 
-	if err := k.afterWrite(ctx, k.writer.join(ctx, k.tenure.session.Lease(), k.ids, onConflict)); err != nil {
+	if err := k.afterWrite(ctx, k.writer.join(ctx, k.tenure.session.Lease(), onConflict)); err != nil {
 		return err
 	}
 	k.tenure.wasWritten = true

@@ -12,7 +12,7 @@ import (
 // The limits of a record. A registration beyond them fails, and a reader skips such a record.
 const (
 	recordBytesMax = 64 << 10
-	// A writer leaves room for a longer health with its reason, a suffix of the id, and the first worker.
+	// A writer leaves room for a longer health with its reason, and for the first worker.
 	writtenBytesMax = 63 << 10
 	keyBytesMax     = 1 << 10
 	// The length of a namespace, a service and an id.

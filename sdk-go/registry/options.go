@@ -14,7 +14,7 @@ const (
 	Fail OnConflict = iota
 	// Takeover replaces the other instance.
 	Takeover
-	// Suffix adds the port to the id, or the host and the port if that id is taken too.
+	// Suffix avoids conflicts by always adding -HOST-PORT to the id.
 	Suffix
 )
 
@@ -26,8 +26,6 @@ type settings struct {
 	ttl        time.Duration
 	onConflict OnConflict
 	checker    *checker
-	// ids are the ids that the instance may have, the preferred one first.
-	ids []string
 }
 
 func (s *settings) apply(options []Option) error {
@@ -49,8 +47,8 @@ func (s *settings) apply(options []Option) error {
 	return nil
 }
 
-// WithID sets the id within the service. The default is [folkmoot.Client.InstanceID]. If that was generated and another
-// address has it, it gets a [Suffix], whatever the action for a conflict.
+// WithID sets the id within the service. The default is [folkmoot.Client.InstanceID], followed by the port if that was
+// generated.
 func WithID(id string) Option {
 	return func(s *settings) { s.instance.ID = id }
 }

@@ -3,7 +3,6 @@ package registry
 import (
 	"context"
 	"errors"
-	"slices"
 	"time"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
@@ -34,10 +33,8 @@ type recordWriter struct {
 	wasDeleted bool
 }
 
-func (w *recordWriter) key() string { return w.keyOf(w.last.instance.ID) }
-
-func (w *recordWriter) keyOf(id string) string {
-	return w.layout.prefix + w.last.instance.Service + "/" + id
+func (w *recordWriter) key() string {
+	return w.layout.prefix + w.last.instance.Service + "/" + w.last.instance.ID
 }
 
 func (w *recordWriter) note() drainNote { return drainNote{w.store, w.key()} }
@@ -92,78 +89,17 @@ func (w *recordWriter) retry(ctx context.Context, attempt func() (isDone bool, e
 	return store.Errorf(store.Conflict, "record changed during every attempt to put it key=%q", w.key())
 }
 
-// join registers the worker with a new lease, under one of ids.
-func (w *recordWriter) join(ctx context.Context, lease clientv3.LeaseID, ids []string, onConflict OnConflict) (err error) {
+// join registers the worker with a new lease.
+func (w *recordWriter) join(ctx context.Context, lease clientv3.LeaseID, onConflict OnConflict) error {
 	w.own.lease = lease
-	w.wasDeleted = false
-
-	// Another instance can take a free id first.
-	for range ids {
-		if err := w.selectID(ctx, ids); err != nil {
-			return err
-		}
-		if err = w.write(ctx, onConflict); !errors.Is(err, store.AlreadyRegistered) {
-			break
-		}
-	}
-	return err
-}
-
-// idRank says how well an id suits a worker, best first.
-type idRank int
-
-const (
-	idOfSiblings idRank = iota
-	idDrained           // The instance had this suffix when it was drained, before its restart.
-	idCurrent
-	idFree
-	idTaken
-)
-
-// selectID selects the most suitable id, and reads its record.
-func (w *recordWriter) selectID(ctx context.Context, ids []string) error {
-	var gets []clientv3.Op
-	for _, id := range ids {
-		gets = append(gets, clientv3.OpGet(w.keyOf(id)))
-	}
-	response, err := w.store.Txn(store.Idempotent(ctx)).Then(gets...).Commit()
-	if err != nil {
+	if err := w.read(ctx); err != nil {
 		return err
 	}
 
-	ranks := make([]idRank, len(ids))
-	for index, id := range ids {
-		hasSuffix := index > 0
-		if ranks[index], err = w.rank(ctx, id, hasSuffix, findKey(response, w.keyOf(id))); err != nil {
-			return err
-		}
-	}
-
-	w.last.instance.ID = ids[slices.Index(ranks, slices.Min(ranks))]
-	w.stored = findKey(response, w.key())
-	w.revision = response.Header.GetRevision()
+	// Deletions are counted for each session.
 	w.deleted = nil
-	return nil
-}
-
-func (w *recordWriter) rank(ctx context.Context, id string, hasSuffix bool, kv *mvccpb.KeyValue) (idRank, error) {
-	switch next, _ := w.plan(kv, time.Now().UnixMilli()); next {
-	case planKeep, planUpdate:
-		return idOfSiblings, nil
-	case planConflict:
-		return idTaken, nil
-	}
-
-	if hasSuffix {
-		note := drainNote{w.store, w.keyOf(id)}
-		if drain, err := note.read(ctx); drain != "" || err != nil {
-			return idDrained, err
-		}
-	}
-	if id == w.last.instance.ID {
-		return idCurrent, nil
-	}
-	return idFree, nil
+	w.wasDeleted = false
+	return w.write(ctx, onConflict)
 }
 
 // write brings the stored record up to date, and sends no request if it is. It fails with AlreadyRegistered if another
@@ -192,7 +128,7 @@ func (w *recordWriter) tryWrite(ctx context.Context, onConflict OnConflict) (isD
 			w.last = record
 		}
 	case next == planConflict && onConflict != Takeover:
-		return false, store.Errorf(store.AlreadyRegistered, "another instance is registered under this id key=%q", w.key())
+		return false, w.conflict()
 	default:
 		drain, err := w.note().read(ctx)
 		if err != nil {
@@ -211,6 +147,15 @@ func (w *recordWriter) tryWrite(ctx context.Context, onConflict OnConflict) (isD
 		w.accept(record)
 	}
 	return isDone, err
+}
+
+func (w *recordWriter) conflict() error {
+	otherAddress := ""
+	if other := w.layout.read(w.stored); other != nil {
+		otherAddress = other.Addr()
+	}
+	return store.Errorf(store.AlreadyRegistered, "another instance is registered under this id, give each server its own "+
+		"id or FOLKMOOT_INSTANCE_ID key=%q address=%q other_address=%q", w.key(), w.last.instance.Addr(), otherAddress)
 }
 
 // accept notes that the store has this record.

@@ -77,6 +77,7 @@ func (r Registry) Register(ctx context.Context, service, addr string, options ..
 
 	registration := &Registration{
 		store:   r.store,
+		id:      chosen.instance.ID,
 		events:  make(chan RegistrationEvent, eventsMax+1),
 		ended:   make(chan struct{}),
 		changed: make(chan struct{}),
@@ -117,23 +118,28 @@ func (r Registry) settingsOf(service, addr string, options []Option) (*settings,
 	instance.Service = service
 	instance.Incarnation = uniqueName()
 	instance.TTLSeconds = uint64(chosen.ttl / time.Second)
-
-	name := r.store.InstanceID()
-	hasGeneratedID := instance.ID == "" && !name.IsChosen
-	instance.ID = cmp.Or(instance.ID, name.Text)
-	chosen.ids = []string{instance.ID}
-	if hasGeneratedID || chosen.onConflict == Suffix {
-		// A suffix depends only on the address, so all workers arrive at the same id, also after a restart.
-		withPort := fmt.Sprintf("%s-%d", instance.ID, instance.Port)
-		withAddress := fmt.Sprintf("%s-%s-%d", instance.ID, instance.Host, instance.Port)
-		chosen.ids = append(chosen.ids, withPort, withAddress)
-	}
+	instance.ID = registrationID(r.store.InstanceID(), instance, chosen.onConflict)
 
 	return chosen, cmp.Or(
 		checkNewName("namespace", instance.Namespace),
 		checkNewName("service", instance.Service),
 		checkWritten(instance),
 	)
+}
+
+// registrationID returns the id within the service. It never depends on what is registered, so all workers of a
+// server arrive at the same one, in any start order and during an outage.
+func registrationID(client store.InstanceID, instance *Instance, onConflict OnConflict) string {
+	name := cmp.Or(instance.ID, client.Text)
+	switch {
+	case onConflict == Suffix:
+		return fmt.Sprintf("%s-%s-%d", name, instance.Host, instance.Port)
+	case instance.ID == "" && !client.IsChosen:
+		// Servers with the same command line, or in one pod, have the same generated name.
+		return fmt.Sprintf("%s-%d", name, instance.Port)
+	default:
+		return name
+	}
 }
 
 // ID returns the id within the service.

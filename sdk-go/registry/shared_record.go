@@ -13,7 +13,7 @@ var bestFirst = []Health{Up, Degraded, Starting, Down, Maintenance, Draining}
 // sharedRecord is the record that an instance's workers share. Callers of the service read only the instance.
 type sharedRecord struct {
 	instance Instance
-	// name is the client's instance id, which differs from instance.ID if that was given explicitly.
+	// name is the client's instance id, which may differ from instance.ID.
 	name string
 	// operator is the status that an operator has set, or empty. It is never Up.
 	operator Health

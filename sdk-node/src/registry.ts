@@ -64,7 +64,7 @@ export interface NewInstance {
   /** Host name or address at which clients reach the instance. */
   host: string
   port: number
-  /** The id of the instance, unique within the service; the client's instance id by default. */
+  /** The id of the instance, unique within the service; derived from the client's instance id by default. */
   id?: string | undefined
   /** Additional ports by name. */
   ports?: Record<string, number> | undefined
@@ -90,7 +90,7 @@ export interface FilterOptions {
 export interface RegisterOptions extends CallOptions {
   /** Seconds that the instance stays registered without contact with the store; 15 by default. */
   ttl?: number | undefined
-  /** If another client has registered the id: fail, replace its registration, or add a suffix to the id. */
+  /** Whether to fail or to replace another instance with the same id. `suffix` always adds the address to the id. */
   onConflict?: 'fail' | 'takeover' | 'suffix' | undefined
   /**
    * Returns the health of the instance. It runs every 5 s. The health is downgraded after three bad results in a row,

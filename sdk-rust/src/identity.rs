@@ -34,24 +34,27 @@ impl InstanceId {
     ) -> Result<Self> {
         let variable = |name: &str| variable(name).filter(|text| !text.is_empty());
 
-        if let Some(text) = option.or_else(|| variable("FOLKMOOT_INSTANCE_ID")) {
-            if !is_valid(&text) {
-                return Err(Error::invalid(format!(
-                    "invalid instance id, set the option or FOLKMOOT_INSTANCE_ID to between 1 and {ID_BYTES_MAX} bytes \
-                     without slashes, spaces or control characters id={text:?}"
-                )));
-            }
-            return Ok(Self { text, is_chosen: true });
-        }
+        let chosen = option.or_else(|| variable("FOLKMOOT_INSTANCE_ID"));
+        let is_chosen = chosen.is_some();
+        let of_wrapper = variable("FOLKMOOT_DEFAULT_INSTANCE_ID");
 
-        let text = if variable("KUBERNETES_SERVICE_HOST").is_some() {
+        let text = if let Some(text) = chosen.or(of_wrapper) {
+            text
+        } else if variable("KUBERNETES_SERVICE_HOST").is_some() {
             // A pod's host name is its own name, unless it uses the node's network.
             sanitize(variable("POD_NAME").as_deref().unwrap_or(host))
         } else {
             let port = variable("PORT").unwrap_or_default();
             format!("{}-{:06x}", sanitize(host), server_hash(&port, arguments))
         };
-        Ok(Self { text, is_chosen: false })
+
+        if !is_valid(&text) {
+            return Err(Error::invalid(format!(
+                "invalid instance id, set the option or FOLKMOOT_INSTANCE_ID to between 1 and {ID_BYTES_MAX} bytes \
+                 without slashes, spaces or control characters id={text:?}"
+            )));
+        }
+        Ok(Self { text, is_chosen })
     }
 }
 
@@ -123,6 +126,8 @@ mod tests {
             (Some("a"), "app", "FOLKMOOT_INSTANCE_ID=b", "a", true),
             (None, "app", "FOLKMOOT_INSTANCE_ID=b KUBERNETES_SERVICE_HOST=k POD_NAME=c", "b", true),
             (None, "app", "KUBERNETES_SERVICE_HOST=k POD_NAME=c", "c", false),
+            (None, "app", "FOLKMOOT_INSTANCE_ID=b FOLKMOOT_DEFAULT_INSTANCE_ID=w", "b", true),
+            (None, "app", "FOLKMOOT_DEFAULT_INSTANCE_ID=w", "w", false),
             (None, "app", "KUBERNETES_SERVICE_HOST=k", "vm", false),
             (None, "app", "FOLKMOOT_INSTANCE_ID= POD_NAME=c", "vm-00da1e", false),
             (None, "app", "PORT=80", "vm-62e84e", false),

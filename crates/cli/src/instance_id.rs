@@ -13,9 +13,11 @@ pub fn program_arguments() -> Vec<String> {
 }
 
 /// Returns the name and the value of the variable that passes the id on.
+///
+/// It isn't `FOLKMOOT_INSTANCE_ID`, which would make two servers below one wrapper conflict in the registry.
 pub fn variable() -> Result<(String, OsString)> {
     let id = folkmoot_client::default_instance_id(program_arguments())?;
-    Ok(("FOLKMOOT_INSTANCE_ID".into(), id.into()))
+    Ok(("FOLKMOOT_DEFAULT_INSTANCE_ID".into(), id.into()))
 }
 
 fn without_ignored_flags(mut arguments: impl Iterator<Item = String>) -> Vec<String> {

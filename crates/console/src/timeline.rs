@@ -266,6 +266,7 @@ mod tests {
             kind,
             subject: Subject::service("prod", "web"),
             instance: Some(instance.to_string()),
+            registered_by: None,
             text: String::new(),
             author: String::new(),
             is_bad: matches!(kind, InstanceHealthChanged | InstanceLost | LeaderLost | HostLost | RunFailed),

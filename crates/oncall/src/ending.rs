@@ -38,6 +38,12 @@ pub(crate) fn instance_after(change: &KeyChange) -> Option<Instance> {
     read_instance(change, change.value.as_ref()?, change.lease)
 }
 
+/// Returns the instance id of the client that had registered the changed record.
+pub(crate) fn registered_by(change: &KeyChange) -> Option<String> {
+    let value = change.previous.as_ref().or(change.value.as_ref())?;
+    Some(Record::read(&key_value(change, value, ANY_LEASE))?.name)
+}
+
 fn read_instance(change: &KeyChange, value: &Bytes, lease: i64) -> Option<Instance> {
     registry::read(&key_value(change, value, lease))
 }

@@ -50,7 +50,7 @@ pub struct Registration {
     pub service: Subject,
     /// The id within the service.
     pub id: String,
-    /// The instance that has registered it. It's the same as `id` by default.
+    /// The instance that has registered it. By default, `id` starts with it.
     pub instance: String,
     /// Host and port.
     pub address: String,
@@ -62,6 +62,13 @@ pub struct Registration {
     pub reason: String,
     /// Empty if an agent or another etcd client has written the record.
     pub workers: Vec<Worker>,
+}
+
+impl Registration {
+    /// Returns whether its id is the instance id followed by the port.
+    pub fn has_generated_id(&self) -> bool {
+        self.address.rsplit_once(':').is_some_and(|(_, port)| self.id == format!("{}-{port}", self.instance))
+    }
 }
 
 /// A process that shares a registration.
@@ -111,6 +118,22 @@ impl Activity {
     /// # Errors
     /// Fails only if the store is unreachable, or rejects the login.
     pub async fn read(client: &Client, scope: &Scope, id: &str, deadline: Instant) -> Result<Self> {
+        let mut found = Self::search(client, scope, id, deadline).await?;
+
+        // The registry adds the port to a generated id, and the other recipes don't.
+        if let Some(entry) =
+            found.registrations.iter().find(|entry| entry.id == id && entry.has_generated_id())
+        {
+            let rest = Self::search(client, scope, &entry.instance, deadline).await?;
+            found.holdings.extend(rest.holdings);
+            found.readers.extend(rest.readers);
+            found.gaps.retain(|gap| !rest.gaps.contains(gap));
+            found.gaps.extend(rest.gaps);
+        }
+        Ok(found)
+    }
+
+    async fn search(client: &Client, scope: &Scope, id: &str, deadline: Instant) -> Result<Self> {
         let search = Search { client: client.with_view_limit(VIEW_BYTES_MAX), scope, id, deadline };
         let mut found = Self::default();
 

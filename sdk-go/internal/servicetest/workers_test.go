@@ -39,7 +39,7 @@ func TestR19_CallersSeeNoChangeWhileAllWorkersAreReplaced(t *testing.T) {
 		old := workers[index]
 		return errors.Join(start(index), old.Drain(f.ctx, pollInterval), old.Fail(f.ctx, "crashed"))
 	})
-	f.equal(strings.Count(string(f.record(f.client.InstanceID()).Value), "@"), count)
+	f.equal(strings.Count(string(f.record(workers[0].ID()).Value), "@"), count)
 	f.inParallel(count, func(index int) error { return workers[index].Deregister(f.ctx) })
 
 	f.equal(f.count(keyPrefix), 0)
@@ -81,19 +81,27 @@ func TestR19_TheRecordOutlivesItsHolderWhileTheStoreIsFull(t *testing.T) {
 	f.equal(f.creations(), []int64{before.CreateRevision})
 }
 
-func TestR1_R20_OnlyAGeneratedIDGetsASuffixAndKeepsItWhileDrained(t *testing.T) {
+func TestR1_R20_IDsAndDrainsDoNotDependOnTheStartOrder(t *testing.T) {
 	f := newFixture(t)
-	id := f.client.InstanceID()
-	plain := f.register("", "h:1")
-	drained := f.register("", "h:2")
-	f.equal([]string{plain.ID(), drained.ID(), f.register("", "g:2").ID()}, []string{id, id + "-2", id + "-g-2"})
-
-	_, err := registry.New(f.connect(folkmoot.WithInstanceID(id)), namespace).Register(f.ctx, service, "h:3")
-	f.failsWith(err, folkmoot.ErrAlreadyRegistered)
-
+	name := f.client.InstanceID()
+	drained := f.register("", "h:1")
+	serving := f.register("", "h:2")
 	f.edit(drained.ID(), `"UP"`, `"DRAINING"`)
 	f.await("the note", func() bool { return f.count(".folkmoot/recipes/"+keyPrefix) == 1 })
-	f.ok(errors.Join(plain.Deregister(f.ctx), drained.Deregister(f.ctx)))
-	f.equal(f.register("", "h:2").ID(), drained.ID())
+
+	f.ok(errors.Join(drained.Deregister(f.ctx), serving.Deregister(f.ctx)))
+	f.equal(f.register("", "h:2").ID(), name+"-2")
+	f.equal(f.register("", "h:1").ID(), name+"-1")
+
 	f.equal(f.resolve()[0].Health, registry.Draining)
+	f.equal(f.resolve()[1].Health, registry.Up)
+}
+
+func TestR1_AGeneratedIDCanBeTakenOver(t *testing.T) {
+	f := newFixture(t)
+	old := f.register("", "old:1")
+
+	_, err := f.services.Register(f.ctx, service, "new:1")
+	f.failsWith(err, folkmoot.ErrAlreadyRegistered)
+	f.equal(f.register("", "new:1", registry.WithOnConflict(registry.Takeover)).ID(), old.ID())
 }

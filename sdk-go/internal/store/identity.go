@@ -33,10 +33,13 @@ func (s *Store) Process() string { return fmt.Sprintf("%s:%d", s.InstanceID().Te
 
 // complete checks the id, after taking a missing one from the environment or generating it.
 func (id *InstanceID) complete(host string, arguments []string) error {
+	ofWrapper := variable("DEFAULT_INSTANCE_ID")
 	switch fromVariable := variable("INSTANCE_ID"); {
 	case id.IsChosen:
 	case fromVariable != "":
 		*id = InstanceID{Text: fromVariable, IsChosen: true}
+	case ofWrapper != "":
+		id.Text = ofWrapper
 	case os.Getenv("KUBERNETES_SERVICE_HOST") != "":
 		// A pod's host name is its own name, unless it uses the node's network.
 		id.Text = sanitizeHost(cmp.Or(os.Getenv("POD_NAME"), host))

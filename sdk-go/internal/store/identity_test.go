@@ -7,11 +7,13 @@ import (
 
 // The hashes are those in sdk-rust/src/identity.rs.
 func TestC20_TheIDComesFromTheOptionTheVariableThePodOrTheHost(t *testing.T) {
-	for _, c := range []struct{ option, variable, kubernetes, pod, port, command, want string }{
+	for _, c := range []struct{ option, variable, wrapper, kubernetes, pod, port, command, want string }{
 		{option: "a", variable: "b", want: "a"},
 		{variable: "b", kubernetes: "k", pod: "c", want: "b"},
 		{kubernetes: "k", pod: "c/ é", want: "c---"},
 		{kubernetes: "k", pod: strings.Repeat("c", 253), want: strings.Repeat("c", 190)},
+		{variable: "b", wrapper: "w", want: "b"},
+		{wrapper: "w", want: "w"},
 		{kubernetes: "k", want: "vm"},
 		{pod: "c", command: "app", want: "vm-00da1e"},
 		{port: "80", command: "app", want: "vm-62e84e"},
@@ -19,6 +21,7 @@ func TestC20_TheIDComesFromTheOptionTheVariableThePodOrTheHost(t *testing.T) {
 		{command: "app80", want: "vm-0e99d6"},
 	} {
 		t.Setenv("FOLKMOOT_INSTANCE_ID", c.variable)
+		t.Setenv("FOLKMOOT_DEFAULT_INSTANCE_ID", c.wrapper)
 		t.Setenv("KUBERNETES_SERVICE_HOST", c.kubernetes)
 		t.Setenv("POD_NAME", c.pod)
 		t.Setenv("PORT", c.port)

@@ -22,7 +22,7 @@ lease was revoked or has expired. ``cluster_reset``: the store was replaced or r
 session was closed."""
 
 OnConflict = Literal["fail", "takeover", "suffix"]
-"""If another client has registered the id: fail, replace its registration, or add a suffix to the id."""
+"""Whether to fail or to replace another instance with the same id. ``suffix`` always adds the address."""
 
 Policy = Literal["round_robin", "weighted_random", "p2c", "ring_hash"]
 """Load balancing policy: weighted round-robin, weighted random, the less loaded of two, or by key."""

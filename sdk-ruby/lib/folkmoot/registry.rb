@@ -8,7 +8,7 @@ module Folkmoot
     # Registers an instance, and registers it again after failures of the store. With a block, drains it for +drain+
     # seconds at the end, and deregisters it.
     #
-    # @param id id within the service; the client's instance id by default
+    # @param id id within the service; derived from the client's instance id by default
     # @param ttl how long the instance stays listed without contact with the store; 15 s by default
     # @param on_conflict action if the id is taken: +:fail+, +:takeover+ or +:suffix+
     # @param health [#call] runs every 5 s, and returns true, false or a status such as +:degraded+. The health changes

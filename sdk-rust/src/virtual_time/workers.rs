@@ -10,7 +10,7 @@ use tokio::time::sleep;
 use super::{SECOND, STORE_FAULTS, connect, run};
 use crate::client::Client;
 use crate::kv::KeyValue;
-use crate::recipes::registry::{Health, Instance, Record, Registration};
+use crate::recipes::registry::{Health, Instance, OnConflict, Record, Registration, RegistrationEvent};
 use crate::session::Session;
 use crate::virtual_store::{self as store, Fault, outage};
 
@@ -213,26 +213,42 @@ fn r_19_many_workers_start_and_stop_at_once() {
 }
 
 #[test]
-fn r_1_workers_agree_on_the_suffix_of_a_generated_id() {
+fn r_1_ids_and_drains_do_not_depend_on_the_start_order() {
+    for (on_conflict, suffix) in [(OnConflict::Fail, "-"), (OnConflict::Suffix, "-h-")] {
+        run(5 * SECOND, async |client| {
+            let registry = client.registry("n");
+            let id = |port: u16| format!("{}{suffix}{port}", client.instance_id());
+            let register = async |port: u16| {
+                let instance = Instance::new("s", format!("h:{port}"));
+                let registration = registry.register(instance).on_conflict(on_conflict).open().await.unwrap();
+                assert_eq!(registration.id(), id(port));
+                registration
+            };
+            let servers = [register(1).await, register(2).await];
+            registry.set_health("s", &id(1), Health::Draining).await.unwrap();
+
+            for server in servers {
+                server.deregister().await.unwrap();
+            }
+            let _workers = [register(2).await, register(1).await, register(2).await];
+
+            let instances = registry.resolve("s").await.unwrap();
+            let states: Vec<_> = instances.iter().map(|instance| (instance.port, instance.health)).collect();
+            assert_eq!(states, [(1, Health::Draining), (2, Health::Up)]);
+        });
+    }
+}
+
+#[test]
+fn r_1_a_generated_id_can_be_taken_over() {
     run(5 * SECOND, async |client| {
-        let name = client.instance_id();
-        let registry = client.registry("n");
-        let register = async |address| registry.register(Instance::new("s", address)).open().await.unwrap();
+        let register = |address: &str| client.registry("n").register(Instance::new("s", address));
+        let mut old = register("old:1").open().await.unwrap();
 
-        let first = register("h:1").await;
-        let second = register("h:2").await;
-        assert_eq!(first.id(), name);
-        assert_eq!(second.id(), format!("{name}-2"));
-        assert_eq!(register("other:2").await.id(), format!("{name}-other-2"));
+        let new = register("new:1").on_conflict(OnConflict::Takeover).open().await.unwrap();
 
-        first.deregister().await.unwrap();
-        assert_eq!(register("h:2").await.id(), second.id());
-
-        // A drained instance keeps its suffix across a restart, although the plain id is free.
-        registry.set_health("s", second.id(), Health::Draining).await.unwrap();
-        second.deregister().await.unwrap();
-        sleep(SECOND).await;
-        assert_eq!(register("h:2").await.id(), format!("{name}-2"));
+        assert_eq!(new.id(), old.id());
+        assert_eq!(old.event().await, Some(RegistrationEvent::Conflict));
     });
 }
 

@@ -106,7 +106,7 @@ on_each! {
         let error = lasting(81).open().await.unwrap_err();
         assert_eq!(error.kind(), ErrorKind::AlreadyRegistered);
         let second = lasting(81).on_conflict(OnConflict::Suffix).open().await.unwrap();
-        assert_eq!(second.id(), "one-81");
+        assert_eq!(second.id(), "one-10.0.0.1-81");
         second.deregister().await.unwrap();
         let mut registration = registration;
         let third = lasting(81).on_conflict(OnConflict::Takeover).open().await.unwrap();

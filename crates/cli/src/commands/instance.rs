@@ -63,7 +63,9 @@ impl InstanceArgs {
             };
             return Err(Failure::new(format!("{text}; id={id:?}")));
         }
-        if let Some(other) = activity.registrations.iter().find(|entry| entry.instance != id) {
+        if let Some(other) =
+            activity.registrations.iter().find(|entry| entry.instance != id && !entry.has_generated_id())
+        {
             let text = "this id names a registration, show its instance for the rest";
             note(&format!("{text}; instance={:?}", other.instance));
         }

@@ -140,7 +140,7 @@ struct RegisterArgs {
     /// Command to run while registered, with its arguments, after --
     #[arg(last = true)]
     command: Vec<OsString>,
-    /// Instance ID, unique within the service [default: FOLKMOOT_INSTANCE_ID, or generated from the host name]
+    /// Instance ID, unique within the service [default: FOLKMOOT_INSTANCE_ID, or generated from the host name and port]
     #[arg(long, default_value = "", hide_default_value = true)]
     id: String,
     /// Weight in load balancing; 0 receives no requests
@@ -186,7 +186,7 @@ enum Conflict {
     Fail,
     /// Replace the other registration
     Takeover,
-    /// Append the port to the ID
+    /// Always append the host and the port to the ID
     Suffix,
 }
 

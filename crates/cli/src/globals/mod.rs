@@ -26,7 +26,8 @@ const ENDPOINT_DEFAULT: &str = "127.0.0.1:2379";
 const COMMAND_TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
 const DIAL_TIMEOUT_DEFAULT: Duration = Duration::from_secs(2);
 /// Options of single commands that have a variable, too.
-const COMMAND_OPTIONS: [&str; 5] = ["age-key-file", "author", "expect-recipients", "instance-id", "labels"];
+const COMMAND_OPTIONS: [&str; 6] =
+    ["age-key-file", "author", "default-instance-id", "expect-recipients", "instance-id", "labels"];
 
 /// Options of every command.
 #[derive(Args)]
@@ -107,7 +108,7 @@ impl Globals {
     }
 
     /// Like [`Globals::context`], but ignores the named contexts. A server must not act as the person who has started
-    /// it, and `import` connects to another cluster.
+    /// it, and an import from etcd connects to another cluster.
     pub fn unnamed_context(&self) -> Result<Context> {
         if self.context.is_some() {
             return Err(Failure::usage(

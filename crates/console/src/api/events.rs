@@ -32,12 +32,14 @@ pub struct Events {
     gap: Option<String>,
 }
 
-/// Returns whether an event names the instance, or one of its processes.
+/// Returns whether an event names the instance, or one of its registrations or processes.
 fn is_about(event: &Event, id: &str) -> bool {
     let Some(named) = &event.instance else { return false };
     // The id of a registration may be an address, which looks like a process.
     let process = Process::parse(named.as_bytes()).filter(|_| !event.subject.kind.has_namespace());
-    named == id || process.is_some_and(|process| process.instance == id)
+    named == id
+        || event.registered_by.as_deref() == Some(id)
+        || process.is_some_and(|process| process.instance == id)
 }
 
 /// Returns the newest events of a period, the oldest of them first.

@@ -153,6 +153,9 @@ pub struct Event {
     pub subject: Subject,
     /// The instance, reader, replica, leader or message within the subject.
     pub instance: Option<String>,
+    /// For the failure of a registration, the instance id of the client that had registered it.
+    #[serde(skip)]
+    pub registered_by: Option<String>,
     /// The event as a whole sentence.
     pub text: String,
     /// The author of the change, such as `kim@10.0.0.7`; empty if there is none.
@@ -179,6 +182,7 @@ impl Event {
             kind,
             subject,
             instance: None,
+            registered_by: None,
             text,
             author: String::new(),
             is_bad: false,

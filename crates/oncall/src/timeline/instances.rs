@@ -18,8 +18,12 @@ pub(super) fn parse_key(key: &str) -> Option<(Subject, &str)> {
 /// Returns the events of a change of an instance's key. A quick restart has two: the crash and the registration.
 pub(super) fn events(service: &Subject, id: &str, change: &KeyChange) -> Vec<Event> {
     let instance = format!("Instance {} of {service}", detail(id));
+    let with_names = |event: Event| {
+        let name = if event.is_bad { ending::registered_by(change) } else { None };
+        Event { registered_by: name.map(|name| detail(&name)), ..event.about(id) }
+    };
     if change.value.is_none() {
-        return vec![ended(service, &instance, change, ending::of_instance(change)).about(id)];
+        return vec![with_names(ended(service, &instance, change, ending::of_instance(change)))];
     }
 
     let old = ending::instance_before(change);
@@ -27,7 +31,7 @@ pub(super) fn events(service: &Subject, id: &str, change: &KeyChange) -> Vec<Eve
     let crash = ending::before_restart(change, old.as_ref(), new.as_ref());
     let crash = crash.map(|ending| ended(service, &instance, change, ending));
     let update = written(service, &instance, change, old, new);
-    crash.into_iter().chain(update).map(|event| event.about(id)).collect()
+    crash.into_iter().chain(update).map(with_names).collect()
 }
 
 /// Returns the event of a put; `None` if callers see no difference.

@@ -149,7 +149,8 @@ impl Instance {
         Self { service: service.into(), host, port, ..Self::default() }
     }
 
-    /// Sets the id within the service; [`Client::instance_id`](crate::Client::instance_id) by default.
+    /// Sets the id within the service; [`Client::instance_id`](crate::Client::instance_id) by default, followed by
+    /// the port if that was generated.
     pub fn id(mut self, id: impl Into<String>) -> Self {
         self.id = id.into();
         self

@@ -7,7 +7,7 @@ use crate::error::{Error, Result};
 use crate::kv::KeyValue;
 
 const RECORD_BYTES_MAX: usize = 64 << 10;
-/// A writer leaves room for a longer health with its reason, a suffix of the id, and the first worker.
+/// A writer leaves room for a longer health with its reason, and for the first worker.
 const WRITTEN_BYTES_MAX: usize = 63 << 10;
 const KEY_BYTES_MAX: usize = 1 << 10;
 /// Length of a namespace, a service and an id.

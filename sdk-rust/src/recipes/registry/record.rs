@@ -18,7 +18,7 @@ const BEST_FIRST: [Health; 6] =
 #[derive(Clone, Debug, PartialEq)]
 pub struct Record {
     pub instance: Instance,
-    /// The instance id of the registering client, which differs from `instance.id` if that was given explicitly.
+    /// The instance id of the registering client, which may differ from `instance.id`.
     pub name: String,
     /// The status that an operator has set. Never [`Health::Up`].
     pub operator: Option<Health>,

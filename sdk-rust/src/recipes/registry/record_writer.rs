@@ -35,17 +35,6 @@ pub(super) enum LeaseState {
     Expired,
 }
 
-/// How well an id suits a worker, best first.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum IdRank {
-    OfSiblings,
-    /// The instance had this suffix when it was drained, before its restart.
-    Drained,
-    Current,
-    Free,
-    Taken,
-}
-
 pub(super) struct RecordWriter {
     client: Client,
     pub state: WorkerState,
@@ -63,12 +52,8 @@ impl RecordWriter {
     }
 
     pub fn key(&self) -> String {
-        self.key_of(&self.state.last.instance.id)
-    }
-
-    fn key_of(&self, id: &str) -> String {
         let instance = &self.state.last.instance;
-        format!("services/{}/{}/{id}", instance.namespace, instance.service)
+        format!("services/{}/{}/{}", instance.namespace, instance.service, instance.id)
     }
 
     /// Returns the revision up to which changes of the record are known.
@@ -144,50 +129,15 @@ impl RecordWriter {
         Ok(response.succeeded)
     }
 
-    /// Registers the worker with a new lease, under one of `ids`.
-    pub async fn join(&mut self, lease: i64, ids: &[String], on_conflict: OnConflict) -> Result<()> {
+    /// Registers the worker with a new lease.
+    pub async fn join(&mut self, lease: i64, on_conflict: OnConflict) -> Result<()> {
         self.state.worker.lease = lease;
-        self.was_deleted = false;
+        self.read().await?;
 
-        // Another instance can take a free id first.
-        let mut attempts_left = ids.len();
-        loop {
-            self.select_id(ids).await?;
-            attempts_left -= 1;
-            match self.write(on_conflict).await {
-                Err(error) if error.kind() == ErrorKind::AlreadyRegistered && attempts_left > 0 => {}
-                outcome => return outcome,
-            }
-        }
-    }
-
-    /// Selects the most suitable id, and reads its record.
-    async fn select_id(&mut self, ids: &[String]) -> Result<()> {
-        let txn = ids.iter().fold(Txn::new(), |txn, id| txn.and_then(Get::new(self.key_of(id))));
-        let response = self.client.commit_idempotent(txn).await?;
-        let stored = |index: usize| response.get(index).and_then(|get| get.first());
-
-        let mut ranks = Vec::new();
-        for (index, id) in ids.iter().enumerate() {
-            let key = self.key_of(id);
-            let has_suffix = index > 0;
-            ranks.push(match self.state.plan(stored(index), now_ms()) {
-                Plan::Keep(_) | Plan::Update(_) => IdRank::OfSiblings,
-                Plan::Create if has_suffix && DrainNote::of(&self.client, &key).read().await?.is_some() => {
-                    IdRank::Drained
-                }
-                Plan::Create if *id == self.state.last.instance.id => IdRank::Current,
-                Plan::Create => IdRank::Free,
-                Plan::Conflict => IdRank::Taken,
-            });
-        }
-        let index = (0..ids.len()).min_by_key(|index| ranks[*index]).unwrap_or_default();
-
-        self.state.last.instance.id.clone_from(&ids[index]);
-        self.stored = None;
+        // Deletions are counted for each session.
         self.deleted_from = None;
-        self.observe(stored(index), response.header.revision);
-        Ok(())
+        self.was_deleted = false;
+        self.write(on_conflict).await
     }
 
     /// Brings the stored record up to date. Sends no request if it is.
@@ -213,10 +163,7 @@ impl RecordWriter {
                     }
                     record
                 }
-                Plan::Conflict if on_conflict != OnConflict::Takeover => {
-                    let text = format!("another instance is registered under this id key={:?}", self.key());
-                    return Err(Error::new(ErrorKind::AlreadyRegistered, text));
-                }
+                Plan::Conflict if on_conflict != OnConflict::Takeover => return Err(self.conflict()),
                 Plan::Create | Plan::Conflict => self.new_record().await?,
             };
 
@@ -231,6 +178,17 @@ impl RecordWriter {
             self.read().await?;
         }
         Err(contended())
+    }
+
+    fn conflict(&self) -> Error {
+        let other = self.stored.as_ref().and_then(super::read).map(|other| other.addr()).unwrap_or_default();
+        let text = format!(
+            "another instance is registered under this id, give each server its own id or FOLKMOOT_INSTANCE_ID \
+             key={:?} address={:?} other_address={other:?}",
+            self.key(),
+            self.state.last.instance.addr()
+        );
+        Error::new(ErrorKind::AlreadyRegistered, text)
     }
 
     async fn new_record(&self) -> Result<Record> {

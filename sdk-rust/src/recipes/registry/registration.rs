@@ -18,6 +18,7 @@ use super::record::Record;
 use super::record_writer::RecordWriter;
 use super::registration_task::{RegistrationTask, Stop};
 use super::worker::Worker;
+use crate::client::Client;
 use crate::error::{Error, Result};
 use crate::outage::is_outage;
 use crate::recipes::acquire::in_time;
@@ -40,7 +41,7 @@ pub enum OnConflict {
     Fail,
     /// Replace the other instance.
     Takeover,
-    /// Add the port to the id, or the host and the port if that id is taken too.
+    /// Avoid conflicts by always adding `-HOST-PORT` to the id.
     Suffix,
 }
 
@@ -156,23 +157,14 @@ impl RegisterBuilder {
         registry.layout.namespace().clone_into(&mut instance.namespace);
         instance.incarnation = unique();
         let name = registry.client.instance_id();
-        let has_generated_id = instance.id.is_empty() && !registry.client.is_instance_id_chosen();
-        if instance.id.is_empty() {
-            instance.id.clone_from(&name);
-        }
+        let id = registration_id(&registry.client, &instance, options.on_conflict);
+        instance.id.clone_from(&id);
         instance.ttl = ttl.as_secs();
         let initial = DesiredHealth::initial(instance.report());
         instance.set_report(initial.report.clone(), initial.since_ms);
         instance.check_new()?;
         // Fails if the namespace is invalid or read-only.
         registry.writable_prefix(&instance.service)?;
-
-        // A suffix depends only on the address, so all workers arrive at the same id, also after a restart.
-        let Instance { id, host, port, .. } = &instance;
-        let mut ids = vec![id.clone()];
-        if has_generated_id || options.on_conflict == OnConflict::Suffix {
-            ids.extend([format!("{id}-{port}"), format!("{id}-{host}-{port}")]);
-        }
 
         let state = WorkerState {
             worker: Worker {
@@ -199,7 +191,6 @@ impl RegisterBuilder {
         let mut task = RegistrationTask {
             client: registry.client.clone(),
             writer: RecordWriter::new(registry.client.clone(), state),
-            ids,
             ttl,
             on_conflict: options.on_conflict,
             wanted,
@@ -215,7 +206,7 @@ impl RegisterBuilder {
             task.end_sessions();
         });
 
-        let id = first_outcome
+        first_outcome
             .await
             .unwrap_or_else(|_| Err(Error::internal("registration task ended without a result")))?;
         Ok(Registration {
@@ -227,6 +218,23 @@ impl RegisterBuilder {
             handle: connections.handle.clone(),
             pid: runtime::pid(),
         })
+    }
+}
+
+/// Returns the id within the service. It never depends on what is registered, so all workers of a server arrive at
+/// the same one, in any start order and during an outage.
+fn registration_id(client: &Client, instance: &Instance, on_conflict: OnConflict) -> String {
+    let Instance { id, host, port, .. } = instance;
+    let is_generated = id.is_empty() && !client.is_instance_id_chosen();
+    let name = if id.is_empty() { client.instance_id() } else { id.clone() };
+
+    if on_conflict == OnConflict::Suffix {
+        format!("{name}-{host}-{port}")
+    } else if is_generated {
+        // Servers with the same command line, or in one pod, have the same generated name.
+        format!("{name}-{port}")
+    } else {
+        name
     }
 }
 

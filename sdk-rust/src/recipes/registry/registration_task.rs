@@ -1,6 +1,5 @@
 //! The background task behind a [`Registration`](super::Registration).
 
-use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,7 +17,7 @@ use super::record_writer::RecordWriter;
 use super::registration::{OnConflict, RegistrationEvent};
 use crate::backoff::Backoff;
 use crate::client::Client;
-use crate::error::{Error, ErrorKind, Result};
+use crate::error::{ErrorKind, Result};
 use crate::kv::{Event, EventKind, Keys};
 use crate::outage::{RetryLog, is_outage};
 use crate::recipes::retry::or_lost;
@@ -34,8 +33,6 @@ const LEASE_CHECKS_PER_TTL: u32 = 6;
 pub(super) struct RegistrationTask {
     pub client: Client,
     pub writer: RecordWriter,
-    /// The ids that the instance may have, the preferred one first.
-    pub ids: Vec<String>,
     pub ttl: Duration,
     pub on_conflict: OnConflict,
     /// The health that this worker reports.
@@ -110,17 +107,8 @@ impl RegistrationTask {
 
         let session = self.sessions.last().expect("was just checked").clone();
         let on_conflict = if attempt == Attempt::First { self.on_conflict } else { OnConflict::Fail };
-        let earlier_name = self.name();
         self.apply_wanted();
-        let joined = self.writer.join(session.lease(), &self.ids, on_conflict).await;
-        if attempt == Attempt::Later && self.name() != earlier_name {
-            tracing::warn!(
-                name = self.name(),
-                earlier_name,
-                "id changed, because another instance had taken it"
-            );
-        }
-        joined?;
+        self.writer.join(session.lease(), on_conflict).await?;
         self.noted = self.writer.state.last.drain().map(|health| (health, Instant::now()));
 
         // The record has left the older leases, which can be revoked. Take this session out of the list first: the
@@ -139,8 +127,8 @@ impl RegistrationTask {
     }
 
     /// Registers the instance, and again after each lost session, until it is deregistered, another instance takes its
-    /// id, or the client is closed. `begun` receives the id, or the error of the first attempt.
-    pub async fn run(&mut self, begun: oneshot::Sender<Result<String>>, mut stop: mpsc::Receiver<Stop>) {
+    /// id, or the client is closed. `begun` receives the result of the first attempt.
+    pub async fn run(&mut self, begun: oneshot::Sender<Result<()>>, mut stop: mpsc::Receiver<Stop>) {
         let mut begun = Some(begun);
         // After an outage of the store, the record must move before its old lease expires.
         let mut backoff = Backoff::within_ttl(self.ttl);
@@ -153,10 +141,13 @@ impl RegistrationTask {
             let session = match self.begin(attempt).await {
                 Ok(session) => session,
                 Err(error) => {
-                    if let Some(begun) = begun.take()
-                        && self.report_failed_start(begun, &error).is_break()
-                    {
-                        return;
+                    if let Some(begun) = begun.take() {
+                        // An outage doesn't fail the start.
+                        let outcome = if is_outage(&error) { Ok(()) } else { Err(error.clone()) };
+                        let is_caller_gone = begun.send(outcome).is_err();
+                        if is_caller_gone || !is_outage(&error) {
+                            return;
+                        }
                     }
                     // After a start without the store, the id may belong to an earlier process until its lease expires.
                     if error.kind() == ErrorKind::AlreadyRegistered && epoch > 0 {
@@ -182,7 +173,7 @@ impl RegistrationTask {
             match begun.take() {
                 Some(begun) => {
                     // A caller that is gone has also closed `stop`, which deregisters the instance below.
-                    let _ = begun.send(Ok(self.announce_id()));
+                    let _ = begun.send(Ok(()));
                 }
                 // If the queue is full, the event can be dropped: earlier `Reregistered` events are still queued.
                 None => drop(self.events.try_send(RegistrationEvent::Reregistered { epoch })),
@@ -198,41 +189,6 @@ impl RegistrationTask {
                 End::Stopped(request) => return self.stop(request).await,
             }
         }
-    }
-
-    /// Responds to the caller after the first attempt has failed. The task continues only if the cause is an outage, and
-    /// the caller has received the id.
-    fn report_failed_start(
-        &mut self,
-        begun: oneshot::Sender<Result<String>>,
-        error: &Error,
-    ) -> ControlFlow<()> {
-        if !is_outage(error) {
-            let _ = begun.send(Err(error.clone()));
-            return ControlFlow::Break(());
-        }
-
-        // It's unknown which ids are free, so take the one with the whole address.
-        if self.on_conflict == OnConflict::Suffix
-            && let Some(id) = self.ids.pop()
-        {
-            // The failed attempt may have put a record under another id.
-            self.end_sessions();
-            self.writer.state.last.instance.id = id;
-        }
-        match begun.send(Ok(self.announce_id())) {
-            Ok(()) => ControlFlow::Continue(()),
-            Err(_) => ControlFlow::Break(()),
-        }
-    }
-
-    /// Returns the id for the caller. One who has asked for a suffix relies on it, so it no longer changes.
-    fn announce_id(&mut self) -> String {
-        let id = self.instance().id.clone();
-        if self.on_conflict == OnConflict::Suffix {
-            self.ids = vec![id.clone()];
-        }
-        id
     }
 
     /// Copies the wanted health into the worker's entry.

@@ -8,7 +8,7 @@ actors:
 steps:
   - {actor: a, op: registry.register, args: {namespace: prod, service: gw, id: one, addr: "h:1"}, save: ra}
   - {actor: b, op: registry.register, args: {namespace: prod, service: gw, id: one, addr: "h:2"}, save: rb, expect: {error: {code: ALREADY_REGISTERED, retryable: false}}}
-  - {actor: b, op: registry.register, args: {namespace: prod, service: gw, id: one, addr: "h:3", on_conflict: suffix}, save: rc, expect: {result: {id: {$prefix: one-}}}}
+  - {actor: b, op: registry.register, args: {namespace: prod, service: gw, id: one, addr: "h:3", on_conflict: suffix}, save: rc, expect: {result: {id: one-h-3}}}
   - {actor: b, op: registry.register, args: {namespace: prod, service: gw, id: one, addr: "h:4", on_conflict: takeover}, save: rd, expect: {result: {id: one}}}
   - {actor: a, collect: ra, until: {event: conflict}}
   - {actor: a, op: registry.resolve, args: {namespace: prod, service: gw}, expect: {result: {$has_all: [{id: one, addr: "h:4"}, {id: $rc.id, addr: "h:3"}]}}}

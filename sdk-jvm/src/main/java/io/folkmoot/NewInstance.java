@@ -34,7 +34,7 @@ public final class NewInstance {
         return new NewInstance(service, address);
     }
 
-    /** Sets the id within the service; the client's instance id by default. */
+    /** Sets the id within the service; derived from the client's instance id by default. */
     public NewInstance id(String id) {
         this.id = id;
         return this;

@@ -71,7 +71,7 @@ class RegistryTest extends WithApplications {
     void discoveryReturnsUsableInstancesAlsoWithoutTheStore() throws Exception {
         var up = registry.register(NewInstance.of("users", "10.0.0.1:80"));
         registry.register(NewInstance.of("users", "[fd00::2]:443").status(Health.DEGRADED).attr("secure", "true"));
-        registry.register(NewInstance.of("users", "10.0.0.3:80").weight(0));
+        registry.register(NewInstance.of("users", "10.0.0.3:81").weight(0));
         var context = start(Shop.class, "spring.application.name=shop");
         var discovery = context.getBean(DiscoveryClient.class);
         Supplier<String> found =
