@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import functools
 import queue
+import signal
 import socket
 import sys
 from typing import Any
@@ -79,6 +80,21 @@ async def test_r_15_an_unknown_server_is_registered_once_it_accepts_connections(
         async with await asyncio.start_server(lambda _, writer: writer.close(), sock=listener):
             await asyncio.wait_for(elected.wait(), PATIENCE)
         assert len(await client.registry("default").resolve("web")) == 1
+
+
+async def test_sigterm_reaches_the_server_although_the_drain_fails(client: Client) -> None:
+    class Broken(Lifecycle[None]):
+        async def drain(self) -> None:
+            raise RuntimeError("broken")
+
+    stopped = asyncio.Event()
+    previous = signal.signal(signal.SIGTERM, lambda *_: stopped.set())
+    try:
+        async with Broken("web", client=client).lifespan():
+            signal.raise_signal(signal.SIGTERM)
+            await asyncio.wait_for(stopped.wait(), PATIENCE)
+    finally:
+        signal.signal(signal.SIGTERM, previous)
 
 
 def test_a_management_command_gets_the_configuration_and_registers_nothing(sync_client: sync.Client) -> None:

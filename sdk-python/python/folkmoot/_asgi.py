@@ -73,7 +73,10 @@ async def _running(lifecycle: Lifecycle[Any], uvicorn: Any) -> AsyncGenerator[No
     async def stop() -> None:
         await stopping.wait()
         starting.cancel()
-        await lifecycle.drain()
+        try:
+            await lifecycle.drain()
+        except Exception:
+            log.exception("service could not be drained, stopping the server")
         stop_server()
 
     with _intercept_sigterm(lambda: loop.call_soon_threadsafe(stopping.set)) as stop_server:
