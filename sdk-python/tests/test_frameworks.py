@@ -268,7 +268,13 @@ def assert_no_change(site: Site, events: ServiceWatch) -> None:
 @pytest.mark.parametrize("command", [UVICORN, GUNICORN])
 def test_a_refused_registration_stops_the_server(site: Site, command: str) -> None:
     with site.registry.register("catalog", id="web-0", port=1, drain=0):
-        assert site.start(command).wait(PATIENCE) != 0
+        assert site.start(command).wait(PATIENCE) == 3
+    assert "AlreadyRegistered" in site.log.read_text()
+
+
+def test_uvicorn_does_not_replace_workers_whose_registration_is_refused(site: Site) -> None:
+    with site.registry.register("catalog", id="web-0", port=1, drain=0):
+        site.start(f"{UVICORN} --workers 2").wait(PATIENCE)
     assert "AlreadyRegistered" in site.log.read_text()
 
 
@@ -276,11 +282,12 @@ def test_servers_that_start_during_an_outage_wait_for_the_store(site: Site, own_
     own_server.kill()
     site.start(UVICORN)
     site.start(GUNICORN)
-    eventually_sync("uvicorn's warning", lambda: "could not be loaded" in site.log.read_text())
-    eventually_sync("gunicorn's warning", lambda: "will be replaced" in site.log.read_text())
+    eventually_sync("uvicorn's warning", lambda: "service could not start" in site.log.read_text())
+    eventually_sync("gunicorn's warning", lambda: "worker could not start" in site.log.read_text())
 
     own_server.start()
     eventually_sync("both instances", lambda: site.healths() == [Health.UP] * 2)
+    assert site.arrivals("load") == 1, "during a reload, gunicorn would not replace a worker that gave up"
 
 
 def test_the_settings_source_ranks_below_the_environment(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:

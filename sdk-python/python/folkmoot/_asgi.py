@@ -10,9 +10,10 @@ import asyncio
 import logging
 import signal
 import socket
+import sys
 import threading
 import time
-from collections.abc import AsyncGenerator, Callable, Generator
+from collections.abc import AsyncGenerator, Awaitable, Callable, Generator
 from contextlib import asynccontextmanager, contextmanager
 from typing import TYPE_CHECKING, Any
 
@@ -28,6 +29,8 @@ PROBE_TIMEOUT = 1.0
 """Seconds for which one probe waits for the server."""
 RETRY_DELAY = 1.0
 WARN_INTERVAL = 30.0
+STARTUP_FAILURE = 3
+"""The exit status of a failed start in uvicorn, whose supervisor does not replace such a worker."""
 
 
 @asynccontextmanager
@@ -35,7 +38,7 @@ async def serve(lifecycle: Lifecycle[Any]) -> AsyncGenerator[None]:
     """Load the configuration, run the service during the block, and close it."""
     uvicorn = _find_uvicorn()
     try:
-        await _load(lifecycle, uvicorn)
+        await _retry_during_outage(lifecycle.load, uvicorn)
         async with _running(lifecycle, uvicorn):
             yield
     except BaseException as error:
@@ -44,15 +47,15 @@ async def serve(lifecycle: Lifecycle[Any]) -> AsyncGenerator[None]:
     await lifecycle.close()
 
 
-async def _load(lifecycle: Lifecycle[Any], uvicorn: Any) -> None:
+async def _retry_during_outage(step: Callable[[], Awaitable[None]], uvicorn: Any) -> None:
     """Wait through an outage, because uvicorn stops all of its workers if one of them fails to start."""
     while True:
         try:
-            return await lifecycle.load()
+            return await step()
         except FolkmootError as error:
             if not error.retryable or uvicorn is None or uvicorn.should_exit:
                 raise
-            log.warning("configuration could not be loaded, trying again: %s", error)
+            log.warning("service could not start, trying again: %s", error)
         await asyncio.sleep(RETRY_DELAY)
 
 
@@ -64,10 +67,14 @@ async def _running(lifecycle: Lifecycle[Any], uvicorn: Any) -> AsyncGenerator[No
 
     async def start() -> None:
         try:
-            await _start_when_listening(lifecycle, uvicorn)
-        except Exception as error:
-            log.error("service could not start: %s", error)
-            stopping.set()
+            await _retry_during_outage(lambda: _start_when_listening(lifecycle, uvicorn), uvicorn)
+        except Exception:
+            log.exception("service could not start")
+            if uvicorn is None:
+                stopping.set()
+            elif not uvicorn.should_exit:
+                # SIGTERM would look like an orderly stop. asyncio cancels the lifespan, so its cleanup runs.
+                loop.call_soon(sys.exit, STARTUP_FAILURE)
             raise
 
     async def stop() -> None:

@@ -20,7 +20,7 @@ from .sync import Lifecycle
 __all__ = ["hooks"]
 
 _POLL_INTERVAL = 0.05
-_RESPAWN_DELAY = 1.0
+_RETRY_DELAY = 1.0
 
 
 class _Generations(ctypes.Structure):
@@ -78,15 +78,12 @@ def _start(lifecycle: Lifecycle[Any], worker: Any, generation: int) -> None:
         # The worker was stopped while it loaded the application.
         return
 
-    try:
-        lifecycle.start(*(listener.getsockname() for listener in worker.sockets))
-    except FolkmootError as error:
-        if not _generations.serving and not error.retryable:
-            raise
-        # An exception would make gunicorn stop its healthy workers too. After an exit, it tries again.
-        worker.log.error("worker could not start, and will be replaced: %s", error)
-        time.sleep(_RESPAWN_DELAY)
-        sys.exit(1)
+    # gunicorn replaces no worker during a reload, so this one has to wait for the store itself.
+    while not _try_start(lifecycle, worker):
+        worker.notify()
+        time.sleep(_RETRY_DELAY)
+        if sigterm.received.is_set() or os.getppid() != worker.ppid:
+            sys.exit(0)
     _generations.serving = max(_generations.serving, generation)
 
     def stop() -> None:
@@ -98,6 +95,23 @@ def _start(lifecycle: Lifecycle[Any], worker: Any, generation: int) -> None:
             sigterm.forward()
 
     threading.Thread(target=stop, name="folkmoot-stop", daemon=True).start()
+
+
+def _try_start(lifecycle: Lifecycle[Any], worker: Any) -> bool:
+    """Start the lifecycle, or return ``False`` if the store is unavailable."""
+    try:
+        lifecycle.start(*(listener.getsockname() for listener in worker.sockets))
+    except FolkmootError as error:
+        if error.retryable:
+            worker.log.warning("worker could not start, trying again: %s", error)
+            return False
+        if not _generations.serving:
+            raise
+        # An exception would make gunicorn stop its healthy workers too. After an exit, it tries again.
+        worker.log.error("worker could not start, and will be replaced: %s", error)
+        time.sleep(_RETRY_DELAY)
+        sys.exit(1)
+    return True
 
 
 def _wait_for_successor(generation: int, timeout: float) -> None:
