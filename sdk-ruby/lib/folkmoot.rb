@@ -14,6 +14,7 @@ module Folkmoot
   end
 end
 
+require_relative "folkmoot/errno_destructor" if RUBY_VERSION < "3.3" && RUBY_PLATFORM.include?("linux")
 %w[version library errors].each { require_relative "folkmoot/#{_1}" }
 require_relative "folkmoot/generated/folkmoot_calls"
 %w[arguments records calls stream txn session recipes registry config admin client]

@@ -257,6 +257,38 @@ class ClientTest < Minitest::Test
     assert_equal ["signal"], @client.range(prefix: "").kvs.map(&:key)
   end
 
+  def test_a_thread_that_has_made_a_call_may_end_after_the_vm_is_destroyed
+    skip "needs /proc" unless RUBY_PLATFORM.include?("linux")
+    Dir.mktmpdir do |folder|
+      # Keeps the process alive after the VM is gone, until the native thread has ended.
+      File.write("#{folder}/linger.c", <<~C)
+        #include <stdio.h>
+        #include <stdlib.h>
+        #include <unistd.h>
+        __attribute__((destructor)) static void linger(void) {
+          while (access(getenv("THREAD_PATH"), F_OK) == 0) usleep(10000);
+          puts("thread has ended");
+        }
+      C
+      system("cc -shared -fPIC -o linger.so linger.c", chdir: folder, exception: true)
+
+      assert_equal "thread has ended\n", ruby(<<~'RUBY', "LD_PRELOAD" => "#{folder}/linger.so")
+        require "folkmoot"
+        Thread.new do
+          Folkmoot::Client.open(ARGV[0]) { _1.get("k") }
+          ENV["THREAD_PATH"] = File.realpath("/proc/thread-self")
+        end.join
+      RUBY
+    end
+  end
+
+  def test_other_users_of_the_ffi_gem_still_get_their_errno
+    libc = Module.new.extend(FFI::Library)
+    libc.ffi_lib(FFI::Library::LIBC)
+    libc.attach_function(:close, [:int], :int)
+    assert_equal [-1, Errno::EBADF::Errno], [libc.close(-1), FFI.errno]
+  end
+
   def test_first_call_works_in_a_signal_handler
     assert_equal "", ruby(<<~RUBY)
       require "folkmoot"
