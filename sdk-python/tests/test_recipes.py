@@ -201,6 +201,31 @@ def test_j_11_ctrl_c_lets_a_tick_finish_within_its_grace(store: Store, name: str
     assert run_script(textwrap.dedent(script), store.endpoint, name).split() == ["succeeded"]
 
 
+@pytest.mark.unix
+@pytest.mark.tier2
+def test_j_11_ctrl_c_loses_no_tick_whose_claim_is_in_flight(store: Store, name: str) -> None:
+    script = """
+        import os, signal, sys, threading, time
+        from folkmoot.sync import Client
+        signal.signal(signal.SIGINT, signal.default_int_handler)
+        direct, slow = (Client(endpoint, namespace=sys.argv[1]) for endpoint in sys.argv[2:])
+        def interrupt():
+            while not direct.last_run("j"):
+                time.sleep(0.01)
+            os.kill(os.getpid(), signal.SIGINT)
+        threading.Thread(target=interrupt).start()
+        try:
+            slow.every("j", "10ms", lambda tick: None, grace=60)
+        except KeyboardInterrupt:
+            print(direct.last_run("j").state)
+    """
+    # With this delay, the direct client sees the claim before the job learns that it has won.
+    [slow] = store.control("client", name=name)["endpoints"]
+    store.control("delay", client=name, ms=150)
+
+    assert run_script(textwrap.dedent(script), name, store.endpoint, slow).split() == ["succeeded"]
+
+
 def test_e_8_the_error_that_ends_a_leader_is_logged_with_its_stack(
     sync_client: sync.Client, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -12,8 +12,8 @@ class ClientTest < Minitest::Test
   TESTD = IO.popen([File.expand_path("../folkmoot-testd", ENV.fetch("FOLKMOOT_BINARY"))], "r+", err: File::NULL)
   CONTROL = URI(JSON.parse(TESTD.readline)["control"])
 
-  def request(method, path)
-    JSON.parse(Net::HTTP.start(CONTROL.host, CONTROL.port) { _1.send_request(method, path, "{}").body })
+  def request(method, path, **body)
+    JSON.parse(Net::HTTP.start(CONTROL.host, CONTROL.port) { _1.send_request(method, path, body.to_json).body })
   end
 
   def run = Timeout.timeout(180, Timeout::Error) { super }
@@ -132,6 +132,18 @@ class ClientTest < Minitest::Test
       10.times { tick.txn.put("k", "").commit }
     end
     capture_io { assert_raises(IOError) { @client.every("j", "10ms", grace: 60, &work) } }
+    assert_equal :succeeded, @client.last_run("j").state
+  end
+
+  def test_j_11_a_tick_whose_claim_is_in_flight_at_the_interrupt_still_runs
+    world = "/worlds/#{@world["world"]}"
+    Folkmoot::Client.open(request("POST", "#{world}/client", name: "slow")["endpoints"]) do |slow|
+      # With this delay, we see the claim before the job learns that it has won.
+      request("POST", "#{world}/delay", client: "slow", ms: 100)
+      job = Thread.new { slow.every("j", "10ms", grace: 60) { nil } }
+      eventually { @client.last_run("j") }
+      job.kill.join
+    end
     assert_equal :succeeded, @client.last_run("j").state
   end
 

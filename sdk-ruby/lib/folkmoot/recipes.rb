@@ -200,22 +200,20 @@ module Folkmoot
   # would continue.
   class Claims
     # Yields for the native handle, and calls +work+ with a +type+ for each claim.
-    def self.serve(work, type, &open)
-      Calls.scoped(->(claims) { loop { claims.start_next(work, type) } }) { new(Calls.now(&open)) }
-    end
+    def self.serve(work, type, &open) = Calls.scoped(:wait.to_proc) { new(Calls.now(&open), work, type) }
 
-    def initialize(handle)
+    def initialize(handle, work, type)
       @handle = handle
       @workers = []
+      # In the caller's thread, an interrupt would cancel a claim in flight and lose its tick (J-11).
+      # The workers inherit the mask, so they release their claims even if they are killed before they start.
+      @claimer = Thread.handle_interrupt(Object => :never) { Thread.new { claim_all(work, type) } }
     end
 
-    def start_next(work, type)
-      Calls.uninterrupted do
-        claim = Calls.await { @handle.claim(_1) }
-        @workers.select!(&:alive?)
-        # The worker inherits the mask, so it releases its claim even if it is killed before it starts.
-        Thread.handle_interrupt(Object => :never) { @workers << Thread.new { run(work, type.new(claim), claim) } }
-      end
+    # Blocks until a claim fails, and raises its error.
+    def wait
+      error = Calls.interruptible { @claimer.value }
+      raise error if error
     end
 
     def close
@@ -226,8 +224,20 @@ module Folkmoot
 
     private
 
+    # Returns the error that ends the loop.
+    def claim_all(work, type)
+      loop do
+        claim = Calls.await { @handle.claim(_1) }
+        @workers.select!(&:alive?)
+        @workers << Thread.new { run(work, type.new(claim), claim) }
+      end
+    rescue StandardError => e
+      e
+    end
+
     # Leaves only after all work has ended, because other processes then take the claims over.
     def leave
+      @claimer.kill.join
       @workers.each(&:kill).each(&:join)
     ensure
       Calls.await { @handle.leave(_1) }

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import inspect
 import logging
+import queue
 import threading
 from abc import ABC, abstractmethod
 from collections.abc import Callable
@@ -21,6 +22,9 @@ from ._task import current_task, on_cancel
 from ._txn import Txn
 
 log = logging.getLogger("folkmoot")
+
+SIGNAL_INTERVAL = 0.05
+"""Seconds between checks for signals. A signal that arrives in another thread doesn't end a wait."""
 
 A = TypeVar("A")
 T = TypeVar("T")
@@ -134,16 +138,11 @@ def hides_exit(error: Exception) -> bool:
     return isinstance(error.__context__, (KeyboardInterrupt, SystemExit))
 
 
-def next_claim(claims: native.Claims) -> native.Held:
-    """Wait for a claim. In a task that is cancelled, return one that is in flight, or raise ``Closed``."""
-    with on_cancel(claims.drain):
-        return settle(claims.claim())
-
-
 def until_done(claims: native.Claims, kind: type[E], work: Callable[[E], T]) -> T:
     """Run ``work`` under a leadership, and again for as long as the native part decides so."""
     while True:
-        held = kind(next_claim(claims))
+        with on_cancel(claims.drain):
+            held = kind(settle(claims.claim()))
         try:
             with held, on_cancel(held._stop):
                 try:
@@ -163,6 +162,22 @@ def wait_for_stops(stops: object) -> None:
     del stops
 
 
+def shield(loop: Callable[[], NoReturn]) -> NoReturn:
+    """Run ``loop`` in another thread, and raise its error. Ctrl-C ends only the wait."""
+    errors: queue.Queue[BaseException] = queue.Queue()
+
+    def main() -> None:
+        try:
+            loop()
+        except BaseException as error:  # noqa: BLE001
+            errors.put(error)
+
+    threading.Thread(target=main, name="folkmoot-claims", daemon=True).start()
+    while True:
+        with suppress(queue.Empty):
+            raise errors.get(timeout=SIGNAL_INTERVAL)
+
+
 def for_each_claim(
     claims: native.Claims, kind: type[E], work: Callable[[E], object], stops: object, *, needs_threads: bool
 ) -> NoReturn:
@@ -173,6 +188,8 @@ def for_each_claim(
     del stops
     needs_threads = needs_threads or current_task() is not None
     threads: dict[threading.Thread, E] = {}
+    is_stopped = False
+    lock = threading.Lock()
 
     def serve(held: E) -> None:
         error = None
@@ -197,21 +214,34 @@ def for_each_claim(
             with suppress(FolkmootError):
                 settle(held._native.release())
 
-    try:
+    def claim_all() -> NoReturn:
+        nonlocal threads
         while True:
-            held = kind(next_claim(claims))
-            if needs_threads:
-                threads = {thread: its for thread, its in threads.items() if thread.is_alive()}
-                # As a daemon, it lets a second Ctrl-C end a process whose work ignores the stop.
-                thread = threading.Thread(target=serve, args=(held,), name=repr(held), daemon=True)
+            held = kind(settle(claims.claim()))
+            # As a daemon, it lets a second Ctrl-C end a process whose work ignores the stop.
+            thread = threading.Thread(target=serve, args=(held,), name=repr(held), daemon=True)
+            with lock:
+                if is_stopped:
+                    held._native.work_ended()
+                    settle(held._native.release())
+                    raise CallCancelled("work was stopped by its caller")
+                threads = {other: its for other, its in threads.items() if other.is_alive()}
                 threads[thread] = held
                 thread.start()
-            else:
-                serve(held)
+
+    try:
+        if needs_threads:
+            # The drain ends the loop. Interrupting it would lose a tick whose claim is in flight (J-11).
+            with on_cancel(claims.drain):
+                shield(claim_all)
+        while True:
+            serve(kind(settle(claims.claim())))
     finally:
         try:
             settle(claims.drain())
         finally:
+            with lock:
+                is_stopped = True
             for held in threads.values():
                 held._stop()
         for thread in threads:

@@ -8,6 +8,7 @@ import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
 import java.util.concurrent.TimeUnit;
+import java.util.function.Consumer;
 import java.util.function.Function;
 import org.jspecify.annotations.Nullable;
 
@@ -22,13 +23,24 @@ final class Claims {
     static <H extends Held> void serve(
             String name, NativeClaims claims, Function<NativeHeld, H> wrap, RecurringWork<H> work) {
         var threads = Executors.newCachedThreadPool(task -> new Thread(task, "folkmoot-" + name));
+        Consumer<H> startWork = held -> threads.execute(() -> run(held, work, threads));
+        CompletableFuture<H> pending = null;
         try {
             while (true) {
-                H held = Calls.await(Calls.start(claims::claim, wrap));
-                threads.execute(() -> run(held, work, threads));
+                pending = Calls.start(claims::claim, wrap);
+                // An interrupt cancels only the copy, because the claim may just have won a tick (J-11).
+                H held = Calls.await(pending.copy());
+                pending = null;
+                startWork.accept(held);
             }
         } finally {
-            drain(claims).join();
+            // The drain ends the pending claim, and also waits for its work.
+            var drained = drain(claims);
+            H last = pending == null ? null : pending.exceptionally(error -> null).join();
+            if (last != null) {
+                startWork.accept(last);
+            }
+            drained.join();
             stop(threads);
             leave(claims).join();
         }

@@ -30,19 +30,30 @@ internal suspend fun <J : io.folkmoot.Held, H : Held> NativeClaims.serve(
     // Children of the caller would be cancelled with it, before their grace.
     val workers = SupervisorJob()
     val scope = CoroutineScope(currentCoroutineContext() + workers)
+
+    // The coroutine must end the claim even if it is cancelled before it starts.
+    fun startWork(held: J) = scope.launch(start = CoroutineStart.ATOMIC) {
+        val failure = runCatching { wrap(held).untilLost(block) }.exceptionOrNull()
+        val ended = held.endAsync(failure, isCancelled = !isActive)
+        withContext(NonCancellable) { ended.await() }
+    }
+
+    var pending: CompletableFuture<J>? = null
     try {
         while (true) {
-            val held = next().await { it.closeAsync() }
-            // The coroutine must end the claim even if it is cancelled before it starts.
-            scope.launch(start = CoroutineStart.ATOMIC) {
-                val failure = runCatching { wrap(held).untilLost(block) }.exceptionOrNull()
-                val ended = held.endAsync(failure, isCancelled = !isActive)
-                withContext(NonCancellable) { ended.await() }
-            }
+            pending = next()
+            // A cancellation reaches only the copy, because the claim may just have won a tick (J-11).
+            val held = pending.copy().await()
+            pending = null
+            startWork(held)
         }
     } finally {
         withContext(NonCancellable) {
-            drainAsync().await()
+            // The drain ends the pending claim, and also waits for its work.
+            val drained = drainAsync()
+            val last = runCatching { pending?.await() }.getOrNull()
+            if (last != null) startWork(last)
+            drained.await()
             workers.cancelAndJoin()
             leaveAsync().await()
         }

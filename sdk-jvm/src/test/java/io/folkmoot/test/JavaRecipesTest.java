@@ -4,6 +4,7 @@ import static org.junit.jupiter.api.Assertions.*;
 
 import io.folkmoot.*;
 import java.util.concurrent.*;
+import java.util.stream.IntStream;
 import org.junit.jupiter.api.Test;
 
 /** Threads and interrupts in jobs, shards and barriers. */
@@ -59,6 +60,26 @@ class JavaRecipesTest extends WithStore {
         }));
         assertTrue(Thread.interrupted());
         assertEquals(RunState.SUCCEEDED, store.lastRun("j").orElseThrow().state());
+    }
+
+    @Test
+    void aTickThatIsClaimedAtTheMomentOfTheInterruptStillRuns() throws Exception {
+        var names = IntStream.range(0, 20).mapToObj(number -> "jobs/" + number).toList();
+        var options = new JobOptions().grace(java.time.Duration.ofMinutes(1));
+        var callers = Executors.newCachedThreadPool();
+        var ran = ConcurrentHashMap.<String>newKeySet();
+        for (String name : names) {
+            callers.submit(() -> store.every(name, "10ms", options, tick -> ran.add(name)));
+        }
+
+        // Ticks follow each other so closely that some claims are always in flight.
+        eventually(() -> ran.containsAll(names));
+        callers.shutdownNow();
+        eventually(callers::isTerminated);
+
+        for (String name : names) {
+            assertEquals(RunState.SUCCEEDED, store.lastRun(name).orElseThrow().state(), name);
+        }
     }
 
     @Test

@@ -52,6 +52,15 @@ class KotlinRecipesTest : WithStore() {
     }
 
     @Test
+    fun `tick that is claimed at the moment of the cancellation still runs`(): Unit = runBlocking {
+        val job = launch(start = CoroutineStart.UNDISPATCHED) { client.every("j", "10ms", grace = 1.minutes) {} }
+        // This blocks the only thread, so the job can't receive its claim yet.
+        eventually { store.lastRun("j").isPresent }
+        job.cancelAndJoin()
+        assertEquals(RunState.SUCCEEDED, client.lastRun("j")?.state)
+    }
+
+    @Test
     fun `block that lost its tick ends before the next starts`(): Unit = runBlocking {
         val found = CompletableDeferred<String>()
         val job = launch {
