@@ -110,17 +110,17 @@ fn commands_report_an_outage_and_a_waiter_outlasts_its_ttl() {
 #[test]
 fn r_11_a_wrapped_service_starts_during_an_outage_but_not_after_a_refusal() {
     let mut server = Server::start();
-    let register = ["registry", "register", "s", "h:1", "--id=a"];
+    let register = |address: &'static str| ["registry", "register", "s", address, "--id=a"];
     let service = ["--", "sh", "-c", "echo started; exec sleep 600"];
     server.member.kill();
 
-    let mut wrapper = spawn(server.command(register).arg("--command-timeout=1s").args(service));
+    let mut wrapper = spawn(server.command(register("h:1")).arg("--command-timeout=1s").args(service));
     assert_eq!(wrapper.lines().next(), "started");
     server.restart();
     eventually("the instance", || server.text(["registry", "list", "s"]).contains("h:1"));
 
     let assert_refused = |flags: &[&str], reason: &str| {
-        let output = run(server.command(register).args(flags).args(["--", "echo", "started"]), "");
+        let output = run(server.command(register("h:2")).args(flags).args(["--", "echo", "started"]), "");
         assert!(failure(&output, 1).contains(reason), "{output:?}");
         assert!(output.stdout.is_empty());
     };
