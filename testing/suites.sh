@@ -35,7 +35,7 @@ JAVA_FLAGS='-XX:TieredStopAtLevel=1 -XX:+UseSerialGC'
 # The Rust tests of the second tier: those of the test tools themselves, and those that take a minute on two cores.
 SLOW_UNIT_TESTS='(package(/^folkmoot-(bench|chaos|checkers|sim)$/) | binary(server) & test(/^space::/)
   | test(/token_that_has_ended_never_works_again|every_prefix_selects_the_command|the_page_of_a_command_only_refers/)
-  | test(a_tenant_within_an_equal_share_loses_nothing))'
+  | test(/a_tenant_within_an_equal_share_loses_nothing|callers_see_no_change_while_any_worker_is_up/))'
 SLOW_DEADLINE_TESTS='test(/sequences_of_recoveries|a_tenth_of_many_readers|full_disk::the_documented_steps|a_blocked_runtime_is/)'
 
 # The Go tests and shared scenarios that run in the second tier, because they wait for real health checks or drains.
