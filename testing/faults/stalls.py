@@ -6,11 +6,9 @@ a negative control, and fails unless leases and instances are lost.
 """
 
 import argparse
-import contextlib
 import json
 import random
 import sys
-import threading
 import time
 import urllib.request
 from collections import Counter, defaultdict
@@ -18,7 +16,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 sys.path.append(str(Path(__file__).resolve().parent / "../harness/python"))
-from harness import Site, b64, exit_on_signals, start_all, until
+from harness import Member, Site, b64, exit_on_signals, start_all, until
 
 TTL_SECONDS = 5
 # The backend in Go has the default TTL.
@@ -61,16 +59,7 @@ def throttle(victims, seconds, generator):
 
 
 def block_disk(victims, seconds, _random):
-    """Holds each sync until the tracer is killed. This works for any program and file system."""
-    site = victims[0].site
-    log = site.folder / "strace.log"
-    calls = "fsync,fdatasync"
-    processes = [f"--attach={member.process.pid}" for member in victims]
-    tracer = site.spawn("strace", "-f", f"--trace={calls}", f"--inject={calls}:delay_enter=1000s", *processes, log=log)
-
-    until(lambda: "sync(" in log.read_text())
-    time.sleep(seconds)
-    tracer.kill()
+    victims[0].site.stall_disks([member.process for member in victims], seconds)
 
 
 FAULTS = [pause, throttle, block_disk]
@@ -92,8 +81,6 @@ class Clients:
         self.members = members
         self.endpoints = ",".join(member.endpoint for member in members)
         self.processes = []
-        self.stopped = threading.Event()
-        site.callback(self.stopped.set)
 
         self.gateway = self.start_agent("gateway")
         self.start_instances(go_backend)
@@ -104,14 +91,14 @@ class Clients:
 
         self.missed_routes = set()
         self.gateway_index = 0
-        self.repeat(QUERY_PAUSE_SECONDS, self.follow_routes)
+        site.repeat(QUERY_PAUSE_SECONDS, self.follow_routes)
         # Without writes, nobody would notice a blocked disk.
-        self.repeat(WRITE_PAUSE_SECONDS, members[0].put, "traffic", "value")
+        site.repeat(WRITE_PAUSE_SECONDS, members[0].put, "traffic", "value")
 
         # This client never gives up its lease, and renews it at every member.
         self.lease = members[0].call("lease/grant", TTL=TTL_SECONDS)["ID"]
         for member in members:
-            self.repeat(TTL_SECONDS / 3, member.request, "/v3/lease/keepalive", json.dumps({"ID": self.lease}))
+            site.repeat(TTL_SECONDS / 3, member.request, "/v3/lease/keepalive", json.dumps({"ID": self.lease}))
 
     def start(self, name, *words):
         self.processes.append(self.site.spawn(*words, log=self.site.folder / f"{name}.log"))
@@ -144,14 +131,6 @@ class Clients:
         work = "exec 9>work; flock --nonblock 9 || echo >>overlaps; while touch working; do sleep 1; done"
         for name in "first", "second":
             self.start_command(name, "elect", "leader", name, "--ttl", TTL_SECONDS, "--", "sh", "-c", work)
-
-    def repeat(self, interval_seconds, function, *arguments):
-        def loop():
-            while not self.stopped.wait(interval_seconds):
-                with contextlib.suppress(OSError):
-                    function(*arguments)
-
-        threading.Thread(target=loop, daemon=True).start()
 
     def routes(self, after_index=0):
         """Returns the ids of the instances to which a gateway would send requests, and the index of that list."""
@@ -198,11 +177,6 @@ class Clients:
         }
 
 
-def is_follower(member):
-    status = member.call("maintenance/status")
-    return status["leader"] != status["header"]["member_id"]
-
-
 def print_logs(site):
     for log in sorted(site.folder.glob("*.log")):
         print(f"--- {log.name}", *log.read_text().splitlines()[-20:], sep="\n")
@@ -224,7 +198,7 @@ def run_seed(seed, options):
             # The stall may begin at any point between two keepalives.
             time.sleep(generator.uniform(0, TTL_SECONDS))
 
-            fault(sorted(members, key=is_follower)[victims], seconds, generator)
+            fault(sorted(members, key=Member.is_leader, reverse=True)[victims], seconds, generator)
             clients.recover()
             losses = +Counter(clients.losses())
         except Exception:

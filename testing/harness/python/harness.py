@@ -33,6 +33,7 @@ import ssl
 import subprocess
 import sys
 import tempfile
+import threading
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
@@ -219,6 +220,29 @@ class Site(contextlib.ExitStack):
             raise Failure(f"command ended unexpectedly status={done.returncode} command={command}\n{output}")
         return output
 
+    def repeat(self, pause_seconds: float, function: Callable[..., object], *arguments: object) -> None:
+        """Calls a function in the background until the site closes, and ignores its network errors."""
+        closed = threading.Event()
+        self.callback(closed.set)
+
+        def loop() -> None:
+            while not closed.wait(pause_seconds):
+                with contextlib.suppress(OSError, http.client.HTTPException):
+                    function(*arguments)
+
+        threading.Thread(target=loop, daemon=True).start()
+
+    def stall_disks(self, processes: Iterable[subprocess.Popen[str]], seconds: float) -> None:
+        """Blocks every sync of these processes for `seconds`, counted from the first one. Requires strace."""
+        log = self.folder / f"strace{next(self._numbers)}.log"
+        calls = "fsync,fdatasync"
+        flags = ["-f", f"--trace={calls}", f"--inject={calls}:delay_enter=1000s"]
+        tracer = self.spawn("strace", *flags, *(f"--attach={process.pid}" for process in processes), log=log)
+
+        until(lambda: "sync(" in log.read_text())
+        time.sleep(seconds)
+        tracer.kill()
+
 
 class Member:
     """The settings of a member, and its latest process. A changed attribute takes effect at the next launch."""
@@ -382,6 +406,11 @@ class Member:
     def call(self, path: str, token: str | None = None, **fields: object) -> Any:
         """Calls a method of the JSON gateway, such as `kv/range`. Raises as `request` does."""
         return json.loads(self.request(f"/v3/{path}", json.dumps(fields), token))
+
+    def is_leader(self) -> bool:
+        """Returns whether the member considers itself the Raft leader."""
+        status = self.call("maintenance/status")
+        return bool(status.get("leader") == status["header"]["member_id"])
 
     def put(self, key: str | bytes, value: str | bytes, **fields: Any) -> int:
         """Writes a key, and returns the revision."""
