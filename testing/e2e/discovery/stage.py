@@ -58,14 +58,16 @@ class Stage(Site):
     """A running store, and the ports of an agent and a gateway."""
 
     def __init__(self, folder, store="folkmoot"):
+        """`store` is `folkmoot`, `etcd`, or None if the caller starts its own."""
         super().__init__(folder)
         self.client_port, self.dns, self.http, self.xds, self.front = (self.port() for _ in range(5))
-        program = FOLKMOOT if store == "folkmoot" else os.environ["ETCD"]
+        program = os.environ["ETCD"] if store == "etcd" else FOLKMOOT
         self.store = self.member(program, name="store", endpoint=f"127.0.0.1:{self.client_port}")
         self.client = [FOLKMOOT, "--endpoints", self.store.url]
         """The first words of a client command."""
         self.listen_flags = [f"--{name}-listen=127.0.0.1:{getattr(self, name)}" for name in ("dns", "http", "xds")]
-        self.store.start()
+        if store:
+            self.store.start()
 
     def start(self, name, *command, stdout=None, **variables):
         return self.spawn(*command, log=self.folder / f"{name}.log", env=variables, stdout=stdout)

@@ -23,6 +23,7 @@ UNPRIVILEGED = ["unshare", "--map-user=65534", "--map-group=65534", "--pid", "--
 VALUE_BYTES_MAX = 512 * 1024
 VAULT_SESSION_SECONDS = 30
 PATRONI_TTL_SECONDS = 30
+PATRONI_TIMING = {"ttl": PATRONI_TTL_SECONDS, "loop_wait": 2, "retry_timeout": 14}
 SHORT_OUTAGE_SECONDS = 10
 """Longer than an agent holds a request, and shorter than Vault's session."""
 
@@ -68,11 +69,11 @@ class Host:
 
 
 class Agent(Host):
-    def start(self, probe="/readyz"):
+    def start(self, probe="/readyz", settings=("--ttl=60",)):
         stage = self.stage
-        flags = [f"--node={self.node}", "--advertise-address=127.0.0.1", "--ttl=60"]
+        flags = [f"--node={self.node}", "--advertise-address=127.0.0.1"]
         flags += [f"--http-listen={self.address}", f"--dns-listen={stage.address()}", f"--xds-listen={stage.address()}"]
-        flags += [f"--data-dir={self.node}", "--kv-prefix=consul/", "--kv-writes"]
+        flags += [f"--data-dir={self.node}", "--kv-prefix=consul/", "--kv-writes", *settings]
         self.process = stage.start(self.node, *stage.client, "agent", *flags)
         until(lambda: self.process.poll() is not None or request(self.port, probe).status == 200)
         assert self.process.poll() is None, stage.log(self.node)
@@ -80,19 +81,24 @@ class Agent(Host):
 
 
 class Consul(Host):
-    """A server of Consul, or a client agent of `server`."""
+    """A server of Consul, or a client agent of `server`. With `servers`, it's one of that many servers."""
 
-    def __init__(self, stage, node, server=None):
+    def __init__(self, stage, node, server=None, servers=None):
         super().__init__(stage, node)
         self.gossip_port = stage.port()
         ports = {"http": self.port, "server": stage.port(), "serf_lan": self.gossip_port, "dns": -1, "serf_wan": -1}
         file = stage.write(f"{node}.json", {"ports": ports, "performance": {"raft_multiplier": 1}})
-        role = [f"-retry-join=127.0.0.1:{server.gossip_port}"] if server else ["-server", "-bootstrap"]
+        role = [f"-retry-join=127.0.0.1:{server.gossip_port}"] if server else []
+        if servers or not server:
+            role += ["-server", f"-bootstrap-expect={servers or 1}"]
         self.flags = [*role, f"-node={node}", f"-data-dir={node}", f"-config-file={file}"]
 
-    def start(self):
+    def launch(self):
         flags = [*self.flags, "-bind=127.0.0.1", "-datacenter=default"]
         self.process = self.stage.start(self.node, CONDA / "consul", "agent", *flags, CHECKPOINT_DISABLE="1")
+
+    def start(self):
+        self.launch()
         until(lambda: self.get(f"health/node/{self.node}"))
         return self
 
@@ -221,7 +227,7 @@ def test_vault_stays_active_in_a_short_outage_of_the_store_and_returns_after_a_l
 
 
 class Patroni:
-    def __init__(self, stage, host, name):
+    def __init__(self, stage, store_section, name, timing=PATRONI_TIMING):
         self.port = stage.port()
         self.api_port = stage.port()
         address = f"127.0.0.1:{self.port}"
@@ -230,10 +236,7 @@ class Patroni:
             "scope": "orders",
             "name": name,
             "restapi": {"listen": api_address, "connect_address": api_address},
-            "bootstrap": {
-                "dcs": {"ttl": PATRONI_TTL_SECONDS, "loop_wait": 2, "retry_timeout": 14},
-                "initdb": ["no-sync"],
-            },
+            "bootstrap": {"dcs": timing, "initdb": ["no-sync"]},
             "postgresql": {
                 "listen": address,
                 "connect_address": address,
@@ -246,7 +249,7 @@ class Patroni:
             },
         }
         text = "".join(f"{section}: {json.dumps(value)}\n" for section, value in settings.items())
-        self.file = stage.write(f"{name}.yaml", text + host.guide("Patroni"))
+        self.file = stage.write(f"{name}.yaml", text + store_section)
         self.process = stage.start(name, *UNPRIVILEGED, "--ipc", INSTALLED / "bin/patroni", self.file)
 
     def query(self, statement):
@@ -256,9 +259,9 @@ class Patroni:
 
 
 def test_patroni_keeps_its_primary_in_a_restart_of_the_agents_and_its_rows_in_a_failover(stage, hosts):
-    first = Patroni(stage, hosts[0], "pg1")
+    first = Patroni(stage, hosts[0].guide("Patroni"), "pg1")
     until(lambda: hosts[1].passing_ports("orders", "primary") == [first.port])
-    second = Patroni(stage, hosts[1], "pg2")
+    second = Patroni(stage, hosts[1].guide("Patroni"), "pg2")
     until(lambda: hosts[0].passing_ports("orders", "replica") == [second.port])
 
     assert_restarts_move_no_lock(hosts, "service/orders/leader", PATRONI_TTL_SECONDS)
