@@ -71,7 +71,7 @@ test('Fastify exits with the reason if it cannot register', LIMIT, async (t) => 
   const { exited, errors } = run('fastify.mjs', { FOLKMOOT_INSTANCE_ID: 'taken' })
 
   assert.deepEqual(await exited, [1, null])
-  assert.match(await errors, /ConflictError.*taken/)
+  assert.match(await errors, /RegistryError.*taken/)
 })
 
 test('cluster workers are one instance, and no request fails when one of them stops', LIMIT, async (t) => {
