@@ -48,7 +48,7 @@ func (r Registry) newKeeper(registration *Registration, chosen *settings) *keepe
 	state := workerState{
 		layout: r.layout,
 		own:    newWorker(),
-		last:   sharedRecord{instance: *chosen.instance, name: r.store.InstanceID().Text},
+		last:   newSharedRecord(*chosen.instance, r.store.InstanceID().Text),
 		dead:   map[clientv3.LeaseID]bool{},
 	}
 	return &keeper{

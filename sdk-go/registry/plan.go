@@ -45,11 +45,13 @@ func (s *workerState) plan(kv *mvccpb.KeyValue, nowMs int64) (action, sharedReco
 		return planConflict, record
 	}
 
-	// The newest worker runs the newest code, so its version and labels apply. If it's alone, the server has restarted.
-	if !s.hasJoined {
+	// A worker that is alone has restarted the server, and one that declares other labels runs newer code. Any other
+	// must not undo an operator's edits.
+	if !s.hasJoined && (len(record.workers) == 0 || record.declared != s.last.declared) {
 		earlier := record.instance
 		record.instance = s.last.instance
 		record.name = s.last.name
+		record.declared = s.last.declared
 		if len(record.workers) > 0 {
 			record.instance.setReport(earlier.Health.because(earlier.Reason), earlier.SinceMs)
 			record.instance.Incarnation = earlier.Incarnation
@@ -89,7 +91,23 @@ func (s *workerState) ownRecord(kv *mvccpb.KeyValue, nowMs int64) (record shared
 		record = s.last
 	}
 	record.adoptEditedHealth(kv.Value, nowMs)
-	return record.without(func(w worker) bool { return s.dead[w.lease] }), true
+	return s.withoutDead(record), true
+}
+
+// withoutDead removes the dead workers. If a whole container has crashed, the instance gets a new incarnation.
+//
+// A restarted container can't see its predecessor's processes, so it has joined them as if they were alive. The new
+// incarnation makes up for that: it's how readers recognize a restart.
+func (s *workerState) withoutDead(record sharedRecord) sharedRecord {
+	live := record.without(func(w worker) bool { return s.dead[w.lease] })
+	for _, w := range record.workers {
+		isContainerAlive := w.sharesContainer(s.own) || slices.ContainsFunc(live.workers, w.sharesContainer)
+		if !isContainerAlive && !w.health.isDeliberate() {
+			// This id is random, and is removed only once.
+			live.instance.Incarnation = w.id
+		}
+	}
+	return live
 }
 
 // isDamagedOwn reports whether a record without this instance's address or without workers is an operator's edit.

@@ -33,16 +33,32 @@ func pidNamespace() string {
 	if cmp.Or(err, syscall.Stat("/proc/self/ns/pid", &namespace)) != nil || !isUUID {
 		return ""
 	}
-	return fmt.Sprintf("%s%x", boot, namespace.Ino)
+	// A restarted container often gets the same inode and process ids, but its first process has another start time.
+	return fmt.Sprintf("%s%x%s", boot, namespace.Ino, statField(1, startTimeField))
+}
+
+// Fields of /proc/PID/stat, counted from the one after the command's name.
+const (
+	stateField     = 0
+	startTimeField = 19
+)
+
+// statField returns "" if the field can't be read.
+func statField(pid uint32, index int) string {
+	content, _ := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
+	// The command's name is in parentheses and can contain any character.
+	stat := string(content)
+	fields := strings.Fields(stat[strings.LastIndex(stat, ")")+1:])
+	if index >= len(fields) {
+		return ""
+	}
+	return fields[index]
 }
 
 // hasExited reports whether no process with this id runs. Only Linux also recognizes one that has yet to be reaped.
 func hasExited(pid uint32) bool {
-	if content, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid)); err == nil {
-		// The state follows the command's name, which is in parentheses and can contain any character.
-		stat := string(content)
-		state := stat[strings.LastIndex(stat, ")")+1:]
-		return strings.HasPrefix(state, " Z") || strings.HasPrefix(state, " X")
+	if state := statField(pid, stateField); state != "" {
+		return state == "Z" || state == "X"
 	}
 	return pid <= math.MaxInt32 && syscall.Kill(int(pid), 0) == syscall.ESRCH
 }

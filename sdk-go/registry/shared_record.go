@@ -1,6 +1,8 @@
 package registry
 
 import (
+	"crypto/sha256"
+	"encoding/hex"
 	"slices"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
@@ -15,10 +17,18 @@ type sharedRecord struct {
 	instance Instance
 	// name is the client's instance id, which may differ from instance.ID (R-1).
 	name string
+	// declared is a hash of the instance as the application has declared it, before any edit by an operator.
+	declared string
 	// operator is the status that an operator has set, or empty. It is never Up.
 	operator Health
 	// workers is shared between copies of the record, so it is replaced and never changed in place.
 	workers []worker
+}
+
+// newSharedRecord returns a record without workers, for the instance that an application has declared.
+func newSharedRecord(i Instance, name string) sharedRecord {
+	digest := sha256.Sum256([]byte(jsonText([]any{i.Version, i.Zone, i.Weight, i.Ports, i.Attrs, i.Tags, i.TTLSeconds})))
+	return sharedRecord{instance: i, name: name, declared: hex.EncodeToString(digest[:4])}
 }
 
 // readShared fails unless kv has an intact list of workers, which the records of agents and of other clients lack.
@@ -33,7 +43,7 @@ func (l layout) readShared(kv *mvccpb.KeyValue) (record sharedRecord, ok bool) {
 		return sharedRecord{}, false
 	}
 
-	record = sharedRecord{instance: *instance, name: as[string](fields["name"])}
+	record = sharedRecord{instance: *instance, name: as[string](fields["name"]), declared: as[string](fields["declared"])}
 	if status := Health(as[string](fields["operator"])); status.isKnown() && status != Up {
 		record.operator = status
 	}
@@ -53,6 +63,7 @@ func (r sharedRecord) encode() string {
 		V int `json:"v"`
 		Instance
 		Name     string   `json:"name,omitempty"`
+		Declared string   `json:"declared,omitempty"`
 		Operator Health   `json:"operator,omitempty"`
 		Workers  []string `json:"workers,omitempty"`
 	}
@@ -62,7 +73,7 @@ func (r sharedRecord) encode() string {
 		Metadata metadata
 	}
 
-	fields := metadata{V: recordVersion, Instance: r.instance, Name: r.name, Operator: r.operator}
+	fields := metadata{V: recordVersion, Instance: r.instance, Name: r.name, Declared: r.declared, Operator: r.operator}
 	for _, w := range r.workers {
 		fields.Workers = append(fields.Workers, w.String())
 	}

@@ -55,7 +55,9 @@ func (w worker) String() string {
 
 func (w worker) hasSameID(other worker) bool { return w.id == other.id }
 
+func (w worker) sharesContainer(other worker) bool { return w.pidNamespace == other.pidNamespace }
+
 // seesExitOf reports whether this worker can see that a sibling's process has exited. It sends no request.
 func (w worker) seesExitOf(sibling worker) bool {
-	return w.pidNamespace != "" && sibling.pidNamespace == w.pidNamespace && hasExited(sibling.pid)
+	return w.pidNamespace != "" && w.sharesContainer(sibling) && hasExited(sibling.pid)
 }

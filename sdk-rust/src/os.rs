@@ -17,6 +17,9 @@ pub(crate) const BOOT_CLOCK: ClockId = ClockId::Monotonic;
 pub(crate) fn pid_namespace(_host: &str) -> Option<String> {
     use std::os::unix::fs::MetadataExt as _;
 
+    /// Counted from the field after the command's name.
+    const START_TIME_FIELD: usize = 19;
+
     // `/proc` can be that of an outer namespace, where the same ids are other processes.
     if std::fs::read_link("/proc/self").ok()?.to_str()? != std::process::id().to_string() {
         return None;
@@ -24,7 +27,12 @@ pub(crate) fn pid_namespace(_host: &str) -> Option<String> {
     let boot_id = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
     let (boot, _) = boot_id.split_once('-')?;
     let inode = std::fs::metadata("/proc/self/ns/pid").ok()?.ino();
-    Some(format!("{boot}{inode:x}"))
+
+    // A restarted container often gets the same inode and process ids, but its first process has another start time.
+    let stat = std::fs::read_to_string("/proc/1/stat").unwrap_or_default();
+    let (_, fields) = stat.rsplit_once(") ").unwrap_or_default();
+    let start_time = fields.split(' ').nth(START_TIME_FIELD).unwrap_or_default();
+    Some(format!("{boot}{inode:x}{start_time}"))
 }
 
 /// Without containers, the host name is enough.

@@ -81,6 +81,18 @@ func TestR19_TheRecordOutlivesItsHolderWhileTheStoreIsFull(t *testing.T) {
 	f.equal(f.creations(), []int64{before.CreateRevision})
 }
 
+func TestR19_AnEditLastsUntilAWorkerDeclaresOtherLabels(t *testing.T) {
+	f := newFixture(t)
+	f.register("a", "h:1")
+	f.edit("a", `"weight":100`, `"weight":7`)
+
+	f.register("a", "h:1")
+	f.equal(f.resolve()[0].Weight, uint32(7))
+
+	f.register("a", "h:1", registry.WithWeight(50))
+	f.equal(f.resolve()[0].Weight, uint32(50))
+}
+
 func TestR1_R20_IDsAndDrainsDoNotDependOnTheStartOrder(t *testing.T) {
 	f := newFixture(t)
 	name := f.client.InstanceID()

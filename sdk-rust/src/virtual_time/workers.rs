@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
@@ -9,7 +10,7 @@ use tokio::time::sleep;
 
 use super::{SECOND, STORE_FAULTS, connect, run};
 use crate::client::Client;
-use crate::kv::KeyValue;
+use crate::kv::{KeyValue, Put, Txn};
 use crate::recipes::registry::{Health, Instance, OnConflict, Record, Registration, RegistrationEvent};
 use crate::session::Session;
 use crate::virtual_store::{self as store, Fault, outage};
@@ -92,6 +93,14 @@ fn health() -> Option<Health> {
 /// Returns the instance in each version of the record, oldest first.
 fn versions() -> Vec<Instance> {
     store::with(|store| store.puts(KEY)).into_iter().map(|kv| decode(kv).instance).collect()
+}
+
+/// Replaces a text in the record once that has settled.
+async fn edit(client: &Client, old: &str, new: &str) {
+    sleep(SECOND).await;
+    let kv = client.get(KEY).await.unwrap().kvs.remove(0);
+    let value = String::from_utf8_lossy(&kv.value).replace(old, new);
+    client.commit_idempotent(Txn::new().and_then(Put::new(KEY, value).keep_lease())).await.unwrap();
 }
 
 fn deletions() -> usize {
@@ -196,6 +205,50 @@ fn r_19_the_report_of_a_worker_ends_with_it() {
             assert_eq!((instance.health, &*instance.reason), (Health::Down, "no database"), "{exit:?}");
         });
     }
+}
+
+#[test]
+fn r_19_an_edit_lasts_until_a_worker_declares_other_labels() {
+    run(5 * SECOND, async |client| {
+        let _first = Worker::start().await;
+        edit(&client, r#""weight":100"#, r#""weight":7"#).await;
+
+        let _recycled = Worker::start().await;
+        assert_eq!(stored().unwrap().instance.weight, 7);
+
+        let reloaded = Instance::new("s", "h:1").id("a").weight(50);
+        let _reloaded = client.registry("n").register(reloaded).open().await.unwrap();
+        assert_eq!(stored().unwrap().instance.weight, 50);
+    });
+}
+
+#[test]
+fn r_19_a_container_that_restarts_within_its_ttl_is_one_new_incarnation() {
+    run(5 * SECOND, async |client| {
+        for worker in [Worker::start().await, Worker::start().await] {
+            worker.exit(Exit::Freeze).await;
+        }
+        edit(&client, "@", "@old-container").await;
+
+        let _workers = [Worker::start().await, Worker::start().await];
+        sleep(2 * TTL).await;
+
+        let mut incarnations: Vec<_> = versions().into_iter().map(|instance| instance.incarnation).collect();
+        incarnations.dedup();
+        assert_eq!((incarnations.len(), deletions()), (2, 0));
+    });
+}
+
+#[test]
+fn r_19_a_cancelled_worker_does_not_join() {
+    run(5 * SECOND, async |client| {
+        let registration = client.registry("n").register(Instance::new("s", "h:1").id("a")).open();
+
+        assert!(registration.now_or_never().is_none());
+        sleep(SECOND).await;
+
+        assert_eq!((versions().len(), store::with(|store| store.leases.len())), (0, 0));
+    });
 }
 
 #[test]

@@ -45,10 +45,12 @@ impl WorkerState {
             return if is_orphaned { Plan::Create } else { Plan::Conflict };
         };
 
-        // The newest worker runs the newest code, so its version and labels apply. If it's alone, the server has restarted.
-        if !self.has_joined {
+        // A worker that is alone has restarted the server, and one that declares other labels runs newer code. Any other
+        // must not undo an operator's edits.
+        if !self.has_joined && (record.workers.is_empty() || record.declared != self.last.declared) {
             let earlier = std::mem::replace(&mut record.instance, self.last.instance.clone());
             record.name.clone_from(&self.last.name);
+            record.declared.clone_from(&self.last.declared);
             if !record.workers.is_empty() {
                 record.instance.set_report(earlier.report(), earlier.since_ms);
                 record.instance.incarnation = earlier.incarnation;
@@ -83,8 +85,28 @@ impl WorkerState {
             _ => return None,
         };
         record.adopt_edited_health(&kv.value, now_ms);
-        record.workers.retain(|worker| !self.dead.contains(&worker.lease));
+        self.remove_dead(&mut record);
         Some(record)
+    }
+
+    /// Removes the dead workers. If a whole container has crashed, the instance gets a new incarnation.
+    ///
+    /// A restarted container can't see its predecessor's processes, so it has joined them as if they were alive. The new
+    /// incarnation makes up for that: it's how readers recognize a restart.
+    fn remove_dead(&self, record: &mut Record) {
+        let (dead, live): (Vec<_>, Vec<_>) = std::mem::take(&mut record.workers)
+            .into_iter()
+            .partition(|worker| self.dead.contains(&worker.lease));
+
+        for worker in dead {
+            let mut survivors = live.iter().chain([&self.worker]);
+            let is_container_alive = survivors.any(|other| other.pid_namespace == worker.pid_namespace);
+            if !is_container_alive && !worker.health.is_paused() {
+                // This id is random, and is removed only once.
+                record.instance.incarnation = worker.id;
+            }
+        }
+        record.workers = live;
     }
 
     /// Returns whether a record without this instance's address or without workers results from an operator's edit.
@@ -134,7 +156,7 @@ mod tests {
             id: format!("w{number}"),
             lease: number.into(),
             pid: number,
-            pid_namespace: "n".into(),
+            pid_namespace: pick(generator, &["n", "m"]).into(),
             health: report.health,
             reason: report.reason,
         }
@@ -147,7 +169,7 @@ mod tests {
 
         let numbers = pick(generator, &[10..=10, 10..=11, 10..=12, 11..=11, 11..=12].each_ref()).clone();
         let workers = numbers.map(|number| worker(generator, number)).collect();
-        let mut record = Record { instance, name: "i".into(), operator: None, workers };
+        let mut record = Record { workers, ..Record::new(instance, "i".into()) };
         let status = pick(generator, &[Health::Up, Health::Up, Health::Draining, Health::Degraded]);
         record.set_by_operator(status, 1000);
         record
@@ -168,6 +190,7 @@ mod tests {
             0 => b"{".to_vec(),
             1 => with_field("workers", json!(["damaged"])),
             2 | 3 => with_field("health", json!(pick(generator, &HEALTHS))),
+            4..=6 => with_field("weight", json!(7)),
             _ => stored.encode(),
         };
 

@@ -2,6 +2,7 @@
 
 use serde::Deserialize as _;
 use serde_json::json;
+use sha2::{Digest as _, Sha256};
 
 use super::instance::{Health, Instance};
 use super::limits;
@@ -20,12 +21,22 @@ pub struct Record {
     pub instance: Instance,
     /// The instance id of the registering client, which may differ from `instance.id`.
     pub name: String,
+    /// A hash of the instance as the application has declared it, before any edit by an operator.
+    pub declared: String,
     /// The status that an operator has set. Never [`Health::Up`].
     pub operator: Option<Health>,
     pub workers: Vec<Worker>,
 }
 
 impl Record {
+    /// Returns a record without workers, for the instance that an application has declared.
+    pub(super) fn new(instance: Instance, name: String) -> Self {
+        let Instance { version, zone, weight, ports, attrs, tags, ttl, .. } = &instance;
+        let digest = Sha256::digest(json!([version, zone, weight, ports, attrs, tags, ttl]).to_string());
+        let declared = format!("{:08x}", u32::from_be_bytes([digest[0], digest[1], digest[2], digest[3]]));
+        Self { instance, name, declared, operator: None, workers: Vec::new() }
+    }
+
     /// Decodes a key below `services/`. Returns `None` unless it has an intact list of workers, which the records of
     /// agents and of other clients lack.
     pub fn read(kv: &KeyValue) -> Option<Self> {
@@ -40,14 +51,16 @@ impl Record {
         let workers = entries.iter().map(|entry| Worker::parse(entry.as_str()?)).collect::<Option<_>>()?;
 
         let name = fields["name"].as_str().unwrap_or_default().to_owned();
+        let declared = fields["declared"].as_str().unwrap_or_default().to_owned();
         let operator = Health::deserialize(&fields["operator"]).ok().filter(|health| *health != Health::Up);
-        Some(Self { instance, name, operator, workers })
+        Some(Self { instance, name, declared, operator, workers })
     }
 
     /// Returns the value of the instance's key.
     pub(super) fn encode(&self) -> Vec<u8> {
         let mut fields = json!(self.instance);
         fields["name"] = json!(self.name);
+        fields["declared"] = json!(self.declared);
         fields["workers"] = self.workers.iter().map(Worker::to_string).collect();
         if let Some(health) = self.operator {
             fields["operator"] = json!(health);

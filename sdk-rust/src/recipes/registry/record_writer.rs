@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, try_join_all};
+use tokio::sync::mpsc::WeakSender;
 
 use super::drain_note::DrainNote;
 use super::instance::Health;
@@ -13,6 +14,7 @@ use super::plan::{Plan, WorkerState};
 use super::reason::{HealthReport, HealthSetter};
 use super::record::Record;
 use super::registration::OnConflict;
+use super::registration_task::Stop;
 use super::worker::Worker;
 use crate::backoff::Backoff;
 use crate::client::Client;
@@ -38,6 +40,8 @@ pub(super) enum LeaseState {
 pub(super) struct RecordWriter {
     client: Client,
     pub state: WorkerState,
+    /// Shows whether the application still wants the registration.
+    owner: WeakSender<Stop>,
     /// The instance's key as of `revision`.
     stored: Option<KeyValue>,
     revision: i64,
@@ -47,8 +51,8 @@ pub(super) struct RecordWriter {
 }
 
 impl RecordWriter {
-    pub fn new(client: Client, state: WorkerState) -> Self {
-        Self { client, state, stored: None, revision: 0, deleted_from: None, was_deleted: false }
+    pub fn new(client: Client, state: WorkerState, owner: WeakSender<Stop>) -> Self {
+        Self { client, state, owner, stored: None, revision: 0, deleted_from: None, was_deleted: false }
     }
 
     pub fn key(&self) -> String {
@@ -148,6 +152,11 @@ impl RecordWriter {
         for _ in 0..ATTEMPTS_MAX {
             self.count_deletion().await?;
             if !self.state.has_joined {
+                // Joining only to leave again would delay the other workers. But if a write was applied without a
+                // response, the record has this lease and must be handed over.
+                if self.owner.strong_count() == 0 && !self.is_holder() {
+                    return Err(Error::new(ErrorKind::Closed, "registration was cancelled"));
+                }
                 self.find_exited(self.siblings());
             }
 

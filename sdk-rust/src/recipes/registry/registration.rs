@@ -174,7 +174,7 @@ impl RegisterBuilder {
                 ..Worker::default()
             },
             since_ms: initial.since_ms,
-            last: Record { instance, name, operator: None, workers: Vec::new() },
+            last: Record::new(instance, name),
             has_joined: false,
             dead: BTreeSet::new(),
             expiring: None,
@@ -190,7 +190,7 @@ impl RegisterBuilder {
 
         let mut task = RegistrationTask {
             client: registry.client.clone(),
-            writer: RecordWriter::new(registry.client.clone(), state),
+            writer: RecordWriter::new(registry.client.clone(), state, stop.downgrade()),
             ttl,
             on_conflict: options.on_conflict,
             wanted,
