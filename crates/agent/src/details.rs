@@ -54,6 +54,8 @@ pub struct NodeDetails {
     pub meta: BTreeMap<String, String>,
     #[serde(skip_serializing_if = "is_default")]
     pub checks: Vec<StatedCheck>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub locality: Option<Locality>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -112,6 +114,31 @@ pub struct ServiceDetails {
     /// Whether the registration has `Meta: {}`, which Consul distinguishes from an omitted `Meta`.
     #[serde(skip_serializing_if = "is_default")]
     pub has_empty_meta: bool,
+    #[serde(skip_serializing_if = "is_default")]
+    pub ports: Vec<NamedPort>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub socket_path: Option<String>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub locality: Option<Locality>,
+}
+
+/// An element of `Ports`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct NamedPort {
+    pub name: String,
+    pub port: u16,
+    pub default: bool,
+}
+
+/// Where a node or an instance runs. It is only given back.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub struct Locality {
+    #[serde(skip_serializing_if = "is_default")]
+    pub region: String,
+    #[serde(skip_serializing_if = "is_default")]
+    pub zone: String,
 }
 
 /// A further address of an instance. It is only given back, and can be any text: Kratos stores URLs.
@@ -202,7 +229,7 @@ pub fn is_same_registration(old: &Instance, new: &Instance) -> bool {
     fn fields(instance: &Instance) -> impl PartialEq {
         let Instance { service, id, host, port, weight, zone, version, tags, .. } = instance;
         let details = Details::of(instance);
-        let node = (node_name(instance), details.node_address, details.node.meta);
+        let node = (node_name(instance), details.node_address, details.node.meta, details.node.locality);
         (service, id, host, port, weight, zone, version, tags, details.service, node)
     }
     fields(old) == fields(new) && own_attributes(old).eq(own_attributes(new))

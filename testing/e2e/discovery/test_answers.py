@@ -137,3 +137,31 @@ def test_a_registration_that_the_store_refuses_after_an_outage_is_reported(stage
 
     stage.api("/v1/agent/service/deregister/first", "")
     until(lambda: stage.addresses("second") and stage.metric("unpublished_services") == 0)
+
+
+def test_the_data_fields_of_newer_clients_come_back(stage):
+    stage.start_agent()
+    http = {"Name": "http", "Port": 8080, "Default": True}
+    admin = {"Name": "admin", "Port": 9090, "Default": False}
+    locality = {"Region": "eu", "Zone": "eu-1"}
+    services = {"web": {"Ports": [http, admin], "Locality": locality}, "local": {"SocketPath": "/run/a.sock"}}
+    for name, fields in services.items():
+        stage.register(Name=name, **fields)
+        node = {"Node": "far", "Address": "10.0.0.1", "Locality": locality, "Service": {"Service": name, **fields}}
+        assert stage.api("/v1/catalog/register", node).status == 200
+
+    stage.stop_agent()
+    stage.start_agent()
+    for name, fields in services.items():
+        rows = [stage.api(f"/v1/agent/service/{name}").body]
+        rows += [row["Service"] for row in stage.api(f"/v1/health/service/{name}?consistent").body]
+        for row in stage.api(f"/v1/catalog/service/{name}").body:
+            rows.append({key.removeprefix("Service"): value for key, value in row.items()})
+        assert [{key: row[key] for key in fields} for row in rows] == [fields] * 5
+        assert {row["Port"] for row in rows} == {8080 if name == "web" else 0}
+    assert stage.api("/v1/catalog/node/far").body["Node"]["Locality"] == locality
+    assert ["10.0.0.1:9090"] in [row["targets"] for row in stage.api("/prometheus/targets?port=admin").body]
+
+    for port, ports in [(80, [http]), (0, [admin]), (0, [http, http | {"Name": "b"}]), (0, [http, admin, admin])]:
+        response = stage.api("/v1/agent/service/register", {"Name": "web", "Port": port, "Ports": ports})
+        assert response.status == 400 and "field=Ports" in response.body

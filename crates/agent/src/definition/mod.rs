@@ -21,7 +21,7 @@ pub use self::check::{Check, CheckKind};
 pub(crate) use self::fields::{Fields, parse_duration};
 use self::fields::{Ignored, Search, unsupported, wrong};
 pub use self::file::{ServiceFile, Syntax};
-use crate::details::{CHECKS_MAX, ServiceDetails, TaggedAddress};
+use crate::details::{CHECKS_MAX, Locality, NamedPort, ServiceDetails, TaggedAddress};
 use crate::error::{Error, Result};
 use crate::limits::{Owner, family};
 
@@ -78,9 +78,11 @@ impl Definition {
             warning_weight: warning_weight.map(u32::from),
             enable_tag_override: fields.flag("EnableTagOverride")?,
             has_empty_meta,
+            ports: read_ports(&mut fields, &mut instance)?,
+            socket_path: fields.text("SocketPath")?,
+            locality: read_locality(&mut fields)?,
         };
-
-        fields.refuse_definitions(Search::DirectlyIn("Locality"))?;
+        validate_for_group(&instance)?;
 
         // A service in a mesh is also discovered without it. But a program that requests a sidecar reads no warning.
         if uses_mesh(&mut fields)? {
@@ -90,7 +92,6 @@ impl Definition {
             ignored.insert("connect".into());
         }
         fields.expect("Kind", "typical")?;
-        fields.ignore(&["Locality"], ignored);
 
         // The order gives the checks their numbers, and Consul has another one for files.
         let order = if origin == Origin::File { ["Checks", "Check"] } else { ["Check", "Checks"] };
@@ -170,8 +171,6 @@ fn read_instance(fields: &mut Fields) -> Result<Instance> {
             _ => drop(instance.attrs.insert(key, value)),
         }
     }
-
-    validate_for_group(&instance)?;
     Ok(instance)
 }
 
@@ -199,6 +198,41 @@ fn read_weights(fields: &mut Fields, origin: Origin) -> Result<(u16, Option<u16>
         return Err(wrong("Passing", POSITIVE));
     }
     Ok((passing, Some(warning)))
+}
+
+/// Reads `Ports` into the instance's named ports. The default one also becomes its main port.
+fn read_ports(fields: &mut Fields, instance: &mut Instance) -> Result<Vec<NamedPort>> {
+    let mut ports = Vec::new();
+    for mut item in fields.objects(["Ports"])? {
+        let name = item.name("Name")?.unwrap_or_default();
+        let port = item.port()?;
+        let is_repeated = instance.ports.insert(name.clone(), port).is_some();
+        if name.trim().is_empty() || is_repeated || port == 0 {
+            return Err(wrong("Ports", "a unique Name and a Port above 0 in each element"));
+        }
+        ports.push(NamedPort { name, port, default: item.flag("Default")? });
+        item.finish()?;
+    }
+    if ports.is_empty() {
+        return Ok(ports);
+    }
+
+    if instance.port != 0 {
+        return Err(wrong("Ports", "either Port or Ports"));
+    }
+    let defaults: Vec<_> = ports.iter().filter(|named| named.default).map(|named| named.port).collect();
+    let [default] = defaults[..] else { return Err(wrong("Ports", "exactly one element with Default")) };
+    instance.port = default;
+    Ok(ports)
+}
+
+fn read_locality(fields: &mut Fields) -> Result<Option<Locality>> {
+    fields.refuse_definitions(Search::DirectlyIn("Locality"))?;
+    let Some(mut locality) = fields.object("Locality")? else { return Ok(None) };
+    let region = locality.name("Region")?.unwrap_or_default();
+    let zone = locality.name("Zone")?.unwrap_or_default();
+    locality.finish()?;
+    Ok(Some(Locality { region, zone }))
 }
 
 fn read_tagged_addresses(fields: &mut Fields) -> Result<BTreeMap<String, TaggedAddress>> {

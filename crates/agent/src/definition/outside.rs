@@ -4,7 +4,7 @@ use folkmoot_client::recipes::registry::{CheckStatus, Health, Instance};
 use serde_json::Value;
 
 use super::fields::{Fields, Ignored, is_unset, unsupported, wrong};
-use super::{Definition, Origin};
+use super::{Definition, Origin, read_locality};
 use crate::catalog::is_service_name;
 use crate::details::{CheckDetails, NodeDetails, StatedCheck};
 use crate::error::Result;
@@ -58,6 +58,7 @@ impl Request {
             meta: fields.take("NodeMeta", "one object of strings")?.unwrap_or_default(),
             tagged_addresses: fields.take("TaggedAddresses", "one object of strings")?.unwrap_or_default(),
             checks: Vec::new(),
+            locality: read_locality(&mut fields)?,
         };
         let service = fields.object("Service")?.map(read_service).transpose()?;
         let checks = fields.objects(["Checks", "Check"])?;
@@ -75,13 +76,13 @@ impl Request {
             (None, Some(id)) => Change::RemoveCheck(id),
             (None, None) => Change::RemoveNode,
         };
-        fields.discard(&["Address"]);
+        fields.discard(&["Address", "Locality"]);
         Self::finish(fields, name, change)
     }
 
     fn finish(mut fields: Fields, node: String, change: Change) -> Result<Self> {
         let datacenter = fields.name("Datacenter")?;
-        fields.discard(&["WriteRequest", "Locality"]);
+        fields.discard(&["WriteRequest"]);
         fields.finish_definition(&mut Ignored::new())?;
         Ok(Self { node, datacenter, change })
     }

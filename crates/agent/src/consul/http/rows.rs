@@ -12,7 +12,9 @@ use serde_json::{Map, Value};
 
 use crate::catalog::Entry;
 use crate::definition::node::{AGENT_ALIVE, Meta};
-use crate::details::{CheckDetails, Details, TaggedAddress, is_from_agent, node_name, own_attributes};
+use crate::details::{
+    CheckDetails, Details, Locality, NamedPort, TaggedAddress, is_from_agent, node_name, own_attributes,
+};
 use crate::local::{local_id, maintenance_check};
 
 /// Clients in Java read a weight into 32 bits with a sign.
@@ -69,6 +71,12 @@ pub struct Service<'a> {
     /// `None` only in the responses of `health/service/S`.
     meta: Option<BTreeMap<&'a str, &'a str>>,
     port: u16,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    ports: Vec<NamedPort>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    socket_path: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    locality: Option<Locality>,
     weights: Weights,
     enable_tag_override: bool,
 }
@@ -111,6 +119,8 @@ pub struct HealthNode<'a> {
     #[serde(flatten)]
     node: Node<'a>,
     meta: Option<Meta>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    locality: Option<Locality>,
     #[serde(flatten)]
     indexes: Indexes,
 }
@@ -144,6 +154,12 @@ pub struct CatalogRow<'a> {
     service_weights: Weights,
     service_meta: BTreeMap<&'a str, &'a str>,
     service_port: u16,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    service_ports: Vec<NamedPort>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    service_socket_path: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    service_locality: Option<Locality>,
     service_enable_tag_override: bool,
     service_proxy: Proxy,
     service_connect: Empty,
@@ -218,7 +234,8 @@ impl<'a> Rows<'a> {
 
     /// Returns the element of `catalog/nodes`.
     pub fn node_row(&self) -> HealthNode<'a> {
-        HealthNode { node: self.node(), meta: self.node_meta(), indexes: NODE_INDEXES }
+        let locality = self.details.node.locality.clone();
+        HealthNode { node: self.node(), meta: self.node_meta(), locality, indexes: NODE_INDEXES }
     }
 
     /// Returns the checks that were registered for the node, with its maintenance.
@@ -264,6 +281,9 @@ impl<'a> Rows<'a> {
             tagged_addresses,
             meta: Some(meta),
             port: instance.port,
+            ports: self.details.service.ports.clone(),
+            socket_path: self.details.service.socket_path.clone(),
+            locality: self.details.service.locality.clone(),
             weights: Weights {
                 passing: instance.weight.min(WEIGHT_MAX),
                 warning: self.details.warning_weight().min(WEIGHT_MAX),
@@ -361,6 +381,9 @@ impl<'a> Rows<'a> {
             service_weights: service.weights,
             service_meta: service.meta.unwrap_or_default(),
             service_port: service.port,
+            service_ports: service.ports,
+            service_socket_path: service.socket_path,
+            service_locality: service.locality,
             service_enable_tag_override: service.enable_tag_override,
             service_proxy: Proxy::default(),
             service_connect: Empty {},
