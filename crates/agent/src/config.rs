@@ -18,6 +18,12 @@ const MEMORY_BYTES_MIN: u64 = 64 << 20;
 const DOMAIN_BYTES_MAX: usize = 100;
 /// The limit of a name in DNS.
 const NODE_BYTES_MAX: usize = 253;
+/// Consul's default for `kv_max_value_size` and `txn_max_req_len`.
+pub const KV_VALUE_BYTES_DEFAULT: usize = 512 << 10;
+/// The agent's memory must be this many times the largest value or header. One folder of the copy of the keys gets
+/// this fraction.
+const MEMORY_PER_REQUEST_BYTE: u64 = 128;
+const HEADER_BYTES_MIN: usize = 16 << 10;
 
 /// The settings of an agent.
 #[derive(Args, Clone, Debug)]
@@ -83,6 +89,13 @@ pub struct Config {
     /// Listen beyond loopback without TLS or without tokens
     #[arg(long, help_heading = "HTTP")]
     http_insecure: bool,
+    /// Limit of a request's URL and headers; a higher one allows fewer connections
+    #[arg(long, help_heading = "HTTP", value_name = "BYTES", default_value_t = HEADER_BYTES_MIN)]
+    pub(crate) http_max_header_bytes: usize,
+    /// Longest wait of a blocking query: 30s, 1m, or seconds
+    #[arg(long, help_heading = "HTTP", value_name = "TTL", default_value_t = 600,
+        value_parser = clap::value_parser!(u64).range(1..=86_400))]
+    pub(crate) max_query_time: u64,
     /// Serve the keys below this prefix at /v1/kv/
     #[arg(long, help_heading = "HTTP", value_name = "PREFIX")]
     pub kv_prefix: Option<String>,
@@ -92,6 +105,15 @@ pub struct Config {
     /// they have the parameter stale.
     #[arg(long, help_heading = "HTTP")]
     pub kv_writes: bool,
+    /// Limit of a value, and of a transaction's body
+    ///
+    /// Use the same limit on all agents. Above 1MiB, also raise the store's --max-request-bytes.
+    #[arg(long, help_heading = "HTTP", value_name = "BYTES", default_value_t = KV_VALUE_BYTES_DEFAULT)]
+    pub(crate) kv_max_value_bytes: usize,
+    /// Shortest TTL that a session may have: 30s, 1m, or seconds
+    #[arg(long, help_heading = "HTTP", value_name = "TTL", default_value_t = 10,
+        value_parser = clap::value_parser!(u64).range(1..=86_400))]
+    pub(crate) min_session_ttl: u64,
     /// Whether a request may end the agent. Only an agent with its own process allows it.
     #[arg(skip)]
     pub may_leave: bool,
@@ -134,6 +156,9 @@ pub struct Config {
     /// Network that checks from the HTTP API may connect to, beside this host; may be repeated
     #[arg(long, help_heading = "Registration", value_name = "CIDR", value_parser = network)]
     pub(crate) check_allow: Vec<IpNet>,
+    /// Length at which the output of a TTL check is cut
+    #[arg(long, help_heading = "Registration", value_name = "BYTES", default_value_t = 4096)]
+    pub(crate) check_max_output_bytes: usize,
 }
 
 /// The address of a listener, unless it is turned off.
@@ -182,7 +207,26 @@ impl Config {
         check_meta(&self.node_meta())
             .map_err(|error| Error::invalid(format!("invalid --node-meta: {error}")))?;
         self.check_listeners()?;
+        self.check_sizes()?;
         self.check_names(&names)
+    }
+
+    /// Fails if the limits of requests don't suit the agent's memory.
+    fn check_sizes(&self) -> Result<()> {
+        let bytes_max = self.max_memory_bytes / MEMORY_PER_REQUEST_BYTE;
+        let sizes = [
+            ("--kv-max-value-bytes", self.kv_max_value_bytes, KV_VALUE_BYTES_DEFAULT),
+            ("--http-max-header-bytes", self.http_max_header_bytes, HEADER_BYTES_MIN),
+        ];
+        for (flag, bytes, bytes_min) in sizes {
+            if bytes < bytes_min || bytes as u64 > bytes_max {
+                return Err(Error::invalid(format!(
+                    "{flag} must be between its default and 1/{MEMORY_PER_REQUEST_BYTE} of --max-memory-bytes \
+                     min_bytes={bytes_min} max_bytes={bytes_max}"
+                )));
+            }
+        }
+        Ok(())
     }
 
     /// Fails if a listener beyond loopback is unprotected, and no flag allows that.
@@ -258,7 +302,8 @@ impl Config {
     }
 
     pub(crate) fn budget(&self) -> Budget {
-        Budget::new(usize::try_from(self.max_memory_bytes).unwrap_or(usize::MAX), self.namespaces.len())
+        let memory_bytes = usize::try_from(self.max_memory_bytes).unwrap_or(usize::MAX);
+        Budget::new(memory_bytes, self.namespaces.len(), self.http_max_header_bytes)
     }
 
     /// Returns the acceptors of HTTP and of xDS.

@@ -90,5 +90,6 @@ metrics! {
     KV_CONFLICTS "kv_conflicts_total" "Writes that started again, because another writer was faster.";
     FAILING_KV_TASKS "failing_kv_tasks" "Background tasks for keys and sessions that fail; the log has the reason.";
     DAMAGED_KV_RECORDS "damaged_kv_records_total" "Reads of a damaged record of flags, of a lock or of a session.";
+    BROKEN_LISTINGS "broken_listings_total" "Listings of keys that failed after their response had begun.";
     SKIPPED_KEYS "skipped_keys_total" "Keys below --kv-prefix that were skipped for their size or for lack of room.";
 }

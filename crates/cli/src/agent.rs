@@ -43,6 +43,7 @@ Examples:
   curl '127.0.0.1:8500/v1/health/service/api?passing'
   folkmoot agent --services-dir /etc/folkmoot.d    registers local programs
   folkmoot agent --kv-prefix consul/ --kv-writes   adds Consul's keys and locks
+  folkmoot agent --kv-prefix consul/ --kv-writes --kv-max-value-bytes 1MiB
   folkmoot agent --node web1 --node-meta rack:r12  describes its node
   folkmoot agent --namespace go-zero:              exports services of go-zero
   folkmoot agent --on-demand --follow db           on each host of a fleet

@@ -38,6 +38,7 @@ SERIAL_KINDS = {
 WRITING_KINDS = {
     writes.transactions: 10,
     writes.locks: 10,
+    writes.listings: 1,
     writes.sessions: 4,
     writes.session_checks: 3,
     writes.odd_writes: 6,

@@ -146,6 +146,11 @@ ODD_FIELDS = {
     "a check with Args": [{"Check": {"Args": ["true"], "Interval": "1h"}}],
     "an alias check": [{"Check": {"AliasService": "other"}}],
     "Connect or Kind": [{"Connect": {"Native": True}}, {"Kind": "mesh-gateway", "Port": 1}],
+    "Ports, SocketPath or Locality": [
+        {"Port": 0, "Ports": [{"Name": "http", "Port": 80, "Default": True}]},
+        {"Port": 0, "SocketPath": "/run/a.sock"},
+        {"Locality": {"Region": "eu"}},
+    ],
     "DisableRedirects, FailuresBeforeWarning or TLSServerName": [
         {"Check": HTTP | {"DisableRedirects": True}},
         {"Check": HTTP | {"FailuresBeforeWarning": 1}},
@@ -201,7 +206,7 @@ ODD_REQUESTS = {
         "PUT agent/check/pass/none",
         'PUT agent/check/register {"Name":"c","ServiceID":"none","TTL":"1h"}',
     ],
-    "a note of over 512 bytes": ["PUT agent/check/pass/service:NAME?note=" + "x" * 600],
+    "a long note": ["PUT agent/check/pass/service:NAME?note=" + "x" * length for length in (4096, 4097)],
     "the method HEAD": ["HEAD catalog/services"],
     "filter or node-meta": ["GET health/service/NAME?filter=Service.Port==1", "GET catalog/services?node-meta=a:b"],
     "without --kv-writes": ["DELETE kv/none", "GET session/list"],

@@ -102,6 +102,30 @@ async def transactions(run):
     await watch(run, f"kv/{run.name}/a/?recurse", run.call("DELETE", f"kv/{run.name}/a?recurse"))
 
 
+async def listings(run):
+    """Lists a tree of several pages in each form, also between the writes of a transaction."""
+    tree = Tree(run, *(f"{folder}{number}" for folder in ("", "a/", "a/b-", "é/") for number in range(100)))
+    session = await create_session(run, {"LockDelay": "0s"})
+
+    def operation(verb, key):
+        fields = run.some(Value=[harness.b64(value) for value in VALUES], Flags=FLAGS)
+        return {"KV": {"Verb": verb, "Key": key} | fields | ({"Session": session} if verb == "lock" else {})}
+
+    def prefix():
+        return f"{run.name}/{run.pick('', '', 'a', 'a/', '1', 'none/')}"
+
+    for _ in range(run.pick(1, 2, 6)):
+        keys = run.random.sample(tree.keys, 64)
+        await run.side.send("PUT", "txn", [operation(run.pick("set", "set", "lock"), key) for key in keys])
+    for mode in "recurse", "keys", "keys&separator=/", "keys&separator=-":
+        await run.call("GET", f"kv/{prefix()}?{mode}")
+
+    operations = [operation(run.pick("set", "delete"), key) for key in run.random.sample(tree.keys, 20)]
+    operations += [operation(verb, prefix()) for verb in ("get-tree", "get-tree", "delete-tree")]
+    run.random.shuffle(operations)
+    await run.call("PUT", "txn", operations)
+
+
 async def create_session(run, fields):
     """Returns the id of the new session, or an unknown one if it is refused."""
     response = await run.call("PUT", "session/create", fields)
@@ -260,7 +284,7 @@ ODD_REQUESTS = {
         "GET txn",
         "PUT txn {",
         "PUT txn {}",
-        txn(65),
+        txn(129),
         txn(Unknown=1),
         txn(Value="?"),
         txn(Flags=-1),
@@ -283,6 +307,7 @@ ODD_REQUESTS = {
     ],
     "a malformed number": ["PUT kv/KEY?flags=x", "PUT kv/KEY?flags=-1", "PUT kv/KEY?cas=", "DELETE kv/KEY?cas=x"],
     "an unknown verb or an empty key": [txn(Verb="swap"), txn(Key="")],
+    "65 to 128 operations": [txn(65), txn(128)],
     "an empty operation": ["PUT txn [{}]"],
     "an operation on the catalog": ['PUT txn [{"Node":{"Verb":"get","Node":{"Node":"n1"}}}]'],
     "a key below .folkmoot/": ["DELETE kv/.folkmoot/a"],

@@ -1,6 +1,7 @@
 """An agent with `--kv-writes`: the cases that no comparison with Consul can show."""
 
 import contextlib
+import http.client
 import itertools
 import json
 import random
@@ -11,7 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from harness import b64
-from stage import kill, request, until
+from stage import PATIENCE, kill, request, until
 
 WRITES = ["--kv-prefix=consul/", "--kv-writes"]
 STORES = ["folkmoot", pytest.param("etcd", marks=pytest.mark.nightly)]
@@ -343,13 +344,79 @@ def test_keys_beyond_the_agents_memory_are_read_listed_and_watched(stage):
     assert all(stage.api(f"/v1/kv/vault/{number}?raw&stale").body == value for number in range(6))
     names = stage.api("/v1/kv/vault/?keys&separator=/").body
     assert names == [f"vault/{name}" for name in [*range(6), "a/", "b/", "c/"]]
-    assert "--max-memory-bytes" in stage.api("/v1/kv/vault/?recurse").body
+    rows = stage.api("/v1/kv/vault/?recurse").body
+    assert [row["Value"] for row in rows] == [b64(value)] * 6 + [None] * 3 * 64
+    assert stage.api("/v1/kv/vault/?recurse&stale").body == rows
+    results = txn(stage, {"Verb": "delete", "Key": "vault/5"}, {"Verb": "get-tree", "Key": "vault/"}).body["Results"]
+    assert [result["KV"] for result in results] == rows[:5] + rows[6:]
 
     with ThreadPoolExecutor() as pool:
         query = pool.submit(stage.api, f"/v1/kv/vault/0?stale&index={row(stage, 'vault/0')['ModifyIndex']}")
         until(lambda: stage.metric("blocking_queries") == 1)
         stage.api("/v1/kv/vault/0", method="DELETE")
         assert query.result().status == 404
+
+
+@pytest.mark.parametrize("stage", STORES, indirect=True)
+@pytest.mark.parametrize("is_compacted", [False, True])
+def test_a_streamed_listing_shows_one_revision_or_visibly_breaks(stage, is_compacted):
+    stage.start_agent(*WRITES, "--max-memory-bytes=64MiB")
+    names = [f"big/{number}" for number in range(10)]
+    for name in names:
+        assert put(stage, name, "v" * (512 << 10)).body is True
+
+    # A small buffer keeps the agent from running ahead. In HTTP/1.0, a closed connection can be a normal end.
+    client = stage.enter_context(socket.socket())
+    client.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 64 << 10)
+    client.settimeout(PATIENCE)
+    client.connect(("127.0.0.1", stage.http))
+    client.sendall(b"GET /v1/kv/big/?recurse HTTP/1.0\r\nHost: localhost\r\n\r\n")
+    response = stage.enter_context(http.client.HTTPResponse(client))
+    response.begin()
+    assert response.status == 200
+    assert stage.metric("connection_bytes") < response.length / 2
+
+    assert stage.api("/v1/kv/big/?recurse", method="DELETE").body is True
+    if is_compacted:
+        stage.store.call("kv/compaction", revision=stage.revision())
+        with pytest.raises(http.client.IncompleteRead) as broken:
+            response.read()
+        assert not broken.value.partial.endswith(b"]")
+    else:
+        assert [row["Key"] for row in json.load(response)] == names
+    assert stage.metric("broken_listings_total") == is_compacted
+
+
+@pytest.mark.parametrize("stage", STORES, indirect=True)
+def test_a_transaction_has_128_operations_and_a_refusal_names_the_setting(stage):
+    stage.start_agent(*WRITES, "--kv-max-value-bytes=3MiB", "--min-session-ttl=2s", "--http-max-header-bytes=1MiB")
+
+    def write(verb, count, **fields):
+        return txn(stage, *({"Verb": verb, "Key": f"key/{at}", **fields} for at in range(count)))
+
+    for verb, count, fields in [
+        ("cas", 128, {}),
+        ("set", 128, {"Value": b64("new")}),
+        ("delete", 128, {}),
+        ("lock", 122, {"Flags": 1, "Session": session(stage)}),
+    ]:
+        assert write(verb, count, **fields).status == 200, verb
+    assert put(stage, "large", "v" * (1 << 20), headers={"Cookie": "c" * 100_000}).body is True
+    until(lambda: len(stage.api("/v1/kv/large?raw&stale").body) == 1 << 20)
+
+    before = stage.api("/v1/kv/?recurse").body
+    for advice, response in [
+        ("limit=128", write("set", 129)),
+        ("--max-txn-ops", write("set", 128, Flags=2)),
+        ("--max-request-bytes", put(stage, "large", "v" * (1600 << 10))),
+        ("--max-request-bytes", put(stage, "large", "v" * (3 << 20))),
+        ("--kv-max-value-bytes", put(stage, "large", "v" * (4 << 20))),
+    ]:
+        assert response.status == 413 and advice in response.body, response.body
+    assert stage.api("/v1/kv/?recurse").body == before
+
+    assert session(stage, TTL="2s")
+    assert "--min-session-ttl" in stage.api("/v1/session/create", {"TTL": "1s"}).body
 
 
 def test_writes_need_the_flag_and_a_scope(stage):

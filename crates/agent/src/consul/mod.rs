@@ -5,4 +5,5 @@ pub mod filter;
 pub(crate) mod http;
 
 mod kv;
+mod nesting;
 mod outside;

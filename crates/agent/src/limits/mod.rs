@@ -20,9 +20,9 @@ pub const LIGHT_BYTES: usize = 128 << 10;
 pub const STRING_BYTES: usize = 64;
 /// Estimated memory of a running probe.
 const PROBE_BYTES: usize = 64 << 10;
-/// Estimated memory of a connection without a request, for each listener.
+/// Estimated memory of a connection without a request, for each listener. HTTP adds its buffer for headers.
 const DNS_CONNECTION_BYTES: usize = 8 << 10;
-const HTTP_CONNECTION_BYTES: usize = 24 << 10;
+const HTTP_CONNECTION_BYTES: usize = 8 << 10;
 const XDS_CONNECTION_BYTES: usize = 40 << 10;
 /// Open files for the store, the data directory, lookups and the checks of service files.
 const RESERVED_FILES: usize = 64;
@@ -72,7 +72,7 @@ pub struct Budget {
 
 impl Budget {
     /// Gives each part a fixed fraction of the memory, and of the process's limit of open files.
-    pub fn new(memory_bytes: usize, namespaces: usize) -> Self {
+    pub fn new(memory_bytes: usize, namespaces: usize, header_bytes: usize) -> Self {
         let files = getrlimit(Resource::Nofile).current.and_then(|files| usize::try_from(files).ok());
         let files = files.unwrap_or(usize::MAX);
 
@@ -89,7 +89,7 @@ impl Budget {
 
         Self {
             dns: listener(memory_bytes / 64, DNS_CONNECTION_BYTES, files / 8),
-            http: listener(memory_bytes / 16 * 3, HTTP_CONNECTION_BYTES, files / 2),
+            http: listener(memory_bytes / 16 * 3, HTTP_CONNECTION_BYTES + header_bytes, files / 2),
             xds: listener(memory_bytes / 8, XDS_CONNECTION_BYTES, files / 4),
             view_bytes: memory_bytes / 16 / namespaces,
             keys_bytes: memory_bytes / 32,

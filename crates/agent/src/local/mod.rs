@@ -60,6 +60,7 @@ pub struct LocalServices {
     /// The writes that have not started yet, by id.
     queued_writes: Mutex<HashMap<String, files::Write>>,
     table: Mutex<Table>,
+    notes: reports::Notes,
     /// For checks from the HTTP API. Each running probe needs a socket.
     lanes: Lanes,
     /// `None` in a read-only namespace, where the table stays empty.
@@ -112,6 +113,7 @@ impl LocalServices {
             unsaved: Mutex::default(),
             queued_writes: Mutex::default(),
             table: Mutex::new(Table::new(node, config.budget().definition_bytes)),
+            notes: reports::Notes::new(config),
             lanes: Lanes::new(config.budget().probes),
             group,
             node_group,
@@ -200,7 +202,8 @@ impl LocalServices {
             // As in Consul, a repeated request keeps the first reason.
             if new.in_maintenance != in_maintenance {
                 new.in_maintenance = in_maintenance;
-                new.maintenance_reason = reports::shortened(if in_maintenance { reason } else { "" });
+                let reason = if in_maintenance { reason } else { "" };
+                new.maintenance_reason = reports::shortened(reason, reports::SHORT_NOTE_BYTES);
             }
             Ok(Some(new))
         })
@@ -272,7 +275,7 @@ impl LocalServices {
             }
 
             run.last_heartbeat = Instant::now();
-            run.note = reports::shortened(note);
+            self.notes.replace(&mut run.note, note);
             let report = Report {
                 status,
                 has_failed: status == Health::Down,

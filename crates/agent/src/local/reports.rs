@@ -4,23 +4,55 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout_at};
 
 use super::{LocalServices, content};
+use crate::config::Config;
 use crate::definition::{CheckKind, Definition};
 use crate::metrics::UNPUBLISHED_SERVICES;
 
-/// Limit of the note of a heartbeat, and of the reason for maintenance.
-const NOTE_BYTES_MAX: usize = 512;
+/// Limit of the reason for maintenance, and of a note for which [`Notes`] has no room.
+pub(super) const SHORT_NOTE_BYTES: usize = 512;
 const COMPARE_EVERY: Duration = Duration::from_secs(5);
 
-/// Cuts a note to its limit, and marks the cut.
-pub(super) fn shortened(note: &str) -> String {
-    if note.len() <= NOTE_BYTES_MAX {
+/// Cuts a note to a limit, and marks the cut.
+pub(super) fn shortened(note: &str, bytes_max: usize) -> String {
+    if note.len() <= bytes_max {
         return note.into();
     }
-    let end = (0..=NOTE_BYTES_MAX).rfind(|at| note.is_char_boundary(*at)).unwrap_or(0);
+    let end = (0..=bytes_max).rfind(|at| note.is_char_boundary(*at)).unwrap_or(0);
     format!("{} ... (captured {end} of {} bytes)", &note[..end], note.len())
+}
+
+/// The output of a TTL check.
+#[derive(Clone, Default)]
+pub struct Note {
+    text: String,
+    _room: Option<Arc<OwnedSemaphorePermit>>,
+}
+
+/// Bounds the memory of long notes.
+pub(super) struct Notes {
+    bytes_max: usize,
+    /// One permit for each byte beyond [`SHORT_NOTE_BYTES`].
+    room: Arc<Semaphore>,
+}
+
+impl Notes {
+    pub fn new(config: &Config) -> Self {
+        let room = Arc::new(Semaphore::new(config.budget().definition_bytes));
+        Self { bytes_max: config.check_max_output_bytes, room }
+    }
+
+    pub fn replace(&self, note: &mut Note, text: &str) {
+        // The old note gives its room back first.
+        *note = Note::default();
+        let extra_bytes = text.len().min(self.bytes_max).saturating_sub(SHORT_NOTE_BYTES);
+        let room = self.room.clone().try_acquire_many_owned(extra_bytes as u32).ok();
+        let bytes_max = if room.is_some() { self.bytes_max } else { SHORT_NOTE_BYTES };
+        *note = Note { text: shortened(text, bytes_max), _room: room.map(Arc::new) };
+    }
 }
 
 impl LocalServices {
@@ -39,7 +71,7 @@ impl LocalServices {
         let (local, at, run) = table.check(check).ok()?;
         let CheckKind::Ttl(ttl) = local.definition.checks[at].kind else { return None };
 
-        Some(match run.note.as_str() {
+        Some(match run.note.text.as_str() {
             note if run.last_heartbeat.elapsed() < ttl => note.into(),
             "" => "TTL expired".into(),
             note => format!("TTL expired (last output before timeout follows): {note}"),

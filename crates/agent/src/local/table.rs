@@ -14,6 +14,7 @@ use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
 use super::node::Node;
+use super::reports::Note;
 use crate::catalog::repeated_bytes;
 use crate::checks::severity;
 use crate::definition::node::{NODE_FROM_API, NODE_FROM_FILES, is_node};
@@ -202,7 +203,7 @@ pub struct Run {
     pub task: AbortHandle,
     pub last_heartbeat: Instant,
     /// The note of that heartbeat. It stays in memory, so that a new note causes no write.
-    pub note: String,
+    pub note: Note,
     pub failing_since: Option<Instant>,
     /// The earliest time for a write that changes only the reason.
     pub reason_due: Instant,

@@ -56,7 +56,7 @@ impl Api {
 
     /// Serves one registration. Blocks while the parameter `hash` is that of the registration.
     async fn read_local_service(&self, id: &str, params: &Params, account: &Account) -> Result<Response> {
-        let blocking = Blocking::parse(params)?;
+        let blocking = Blocking::parse(params, &self.config)?;
         let read = || {
             let instance = self.local.instance(id);
             let instance = instance.ok_or_else(|| Error::not_found("unknown service ID on this agent"))?;

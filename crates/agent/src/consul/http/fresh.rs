@@ -1,25 +1,37 @@
 //! Queries that read the store instead of the agent's memory: keys and sessions, with `--kv-writes`.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use http::{HeaderValue, StatusCode};
-use tokio::time::timeout_at;
 
 use super::bodies::{Encoded, Head};
 use super::query::{Blocking, Params};
 use super::{Api, Response};
 use crate::consul::kv::snapshot::{Selection, Snapshot};
-use crate::consul::kv::{Caller, Changes, Store};
+use crate::consul::kv::tree::COMPACTED;
+use crate::consul::kv::{Changes, HOLD_TIME, Store};
 use crate::error::{Error, Result};
 use crate::limits::Account;
-use crate::metrics::BLOCKING_QUERIES;
 
 /// The last changes that the agent had received before a read. They add the deletions, which a snapshot lacks.
 #[derive(Clone, Copy)]
 pub struct LastChange {
     pub of_result: u64,
-    /// For a result with status 404.
+    /// Takes the place of `of_result` while the result has status 404.
+    pub of_missing: u64,
+    /// The index of a result with status 404.
     pub of_all: u64,
+}
+
+impl LastChange {
+    pub fn at(index: u64) -> Self {
+        Self { of_result: index, of_missing: index, of_all: index }
+    }
+
+    fn with_status(self, status: StatusCode) -> u64 {
+        if status == StatusCode::NOT_FOUND { self.of_missing } else { self.of_result }
+    }
 }
 
 /// A query. Equal ones must have the same debug text, because they share their reads by it.
@@ -28,7 +40,21 @@ pub trait FreshQuery: std::fmt::Debug + Clone + Send + Sync + 'static {
     fn subject(&self) -> &str;
     fn selection(&self) -> Selection;
     fn last_change(&self, changes: &Changes) -> LastChange;
-    fn encode_snapshot(&self, snapshot: &Snapshot, last_change: LastChange) -> (Head, Vec<u8>);
+
+    /// Returns the time limit for one read and its encoding.
+    fn time_max(&self) -> Duration {
+        HOLD_TIME
+    }
+
+    /// Returns the result at the snapshot's revision.
+    fn encode_snapshot(
+        &self,
+        api: &Api,
+        store: &Arc<Store>,
+        snapshot: Snapshot,
+        last_change: LastChange,
+        account: &Account,
+    ) -> impl Future<Output = Result<Encoded>> + Send;
 }
 
 /// Adds the headers of a result that the store's leader has just confirmed.
@@ -62,57 +88,73 @@ impl Api {
         }
     }
 
-    /// Reads until the result has another index than the client's, or the time of the query is over.
+    /// Reads until the result differs from the client's, or the time of the query is over.
     pub(super) async fn read_fresh(
         &self,
-        store: &Store,
+        store: &Arc<Store>,
         query: &impl FreshQuery,
         blocking: &Blocking,
         account: &Account,
     ) -> Result<Encoded> {
-        let mut changes = store.changes.subscribe();
+        let changes = store.changes.subscribe();
+        let mut known_digest = None;
         loop {
             let interruptions = changes.borrow().interruptions;
+            let mut unchanged_until = changes.borrow().revision;
             let before = query.last_change(&changes.borrow());
 
-            let caller = store.caller(account.owner(), query.subject());
-            let read = Box::pin(self.read_once(store, &caller, query, account));
+            let caller = store.caller(account.owner(), query.subject()).with_time_max(query.time_max());
+            let read = Box::pin(self.read_current(store, query, account));
             let (head, body) = caller.in_time(self.bodies.fresh(format!("store/{query:?}"), read)).await?;
-            let Some(deadline) = blocking.blocks_until(head.index) else { return Ok((head, body)) };
+            let is_known = match known_digest {
+                Some(digest) => digest == head.digest,
+                None => blocking.has_seen(&(head.since..=head.index)),
+            };
+            if !is_known || !blocking.may_wait_at(head.index) {
+                return Ok((head, body));
+            }
             drop(body);
 
             let may_differ = |changes: &Changes| {
-                let now = query.last_change(changes);
-                let is_missing = head.status == StatusCode::NOT_FOUND;
-                changes.interruptions != interruptions
-                    || now.of_result != before.of_result
-                    || (is_missing && now.of_all != before.of_all)
+                let is_unchanged = changes.interruptions == interruptions
+                    && query.last_change(changes).with_status(head.status) == before.with_status(head.status);
+                if is_unchanged {
+                    unchanged_until = changes.revision;
+                }
+                !is_unchanged
             };
-            let _counted = BLOCKING_QUERIES.enter();
-            let _ = timeout_at(deadline, changes.wait_for(may_differ)).await;
+            blocking.wait_until(&store.changes, may_differ).await;
+
+            // A read can show a deletion under the old index, before the watch has delivered it. The result is the one
+            // that the client has only if the watch has now ruled that out.
+            if changes.borrow().is_quiet_between(unchanged_until, head.revision) {
+                known_digest = Some(head.digest);
+            }
         }
     }
 
-    async fn read_once(
+    async fn read_current(
         &self,
-        store: &Store,
-        caller: &Caller,
+        store: &Arc<Store>,
         query: &impl FreshQuery,
         account: &Account,
     ) -> Result<Encoded> {
-        // An index from after the read could stand for a change that the result lacks.
-        let mut last_change = query.last_change(&store.changes.borrow());
-        let snapshot = store.read(caller, &query.selection()).await?;
+        loop {
+            // An index from after the read could stand for a change that the result lacks.
+            let mut last_change = query.last_change(&store.changes.borrow());
+            let caller = store.caller(account.owner(), query.subject());
+            let snapshot = store.read(&caller, &query.selection()).await?;
 
-        // The watch has not begun yet, or the store was restored from a backup.
-        let revision = snapshot.revision.unsigned_abs();
-        if !(1..=revision).contains(&last_change.of_all) {
-            last_change = LastChange { of_result: revision, of_all: revision };
+            // The watch has not begun yet, or the store was restored from a backup.
+            let revision = snapshot.revision;
+            if !(1..=revision.unsigned_abs()).contains(&last_change.of_all) {
+                last_change = LastChange::at(revision.unsigned_abs());
+            }
+
+            match query.encode_snapshot(self, store, snapshot, last_change, account).await {
+                Err(error) if error.status == COMPACTED => {}
+                result => return result.map(|(head, body)| (Head { revision, ..head }, body)),
+            }
         }
-
-        let bytes = snapshot.bytes;
-        let owned = query.clone();
-        let encode = move || owned.encode_snapshot(&snapshot, last_change);
-        self.bodies.encode(account, query.subject(), bytes, encode).await
     }
 }

@@ -1,7 +1,7 @@
 //! The agent's copy of the keys below `--kv-prefix`, and their indexes. Performs no I/O.
 //!
 //! As in Consul, the index of a key is its last change, and that of a prefix is its last change or deletion. An empty
-//! result has the index of all keys: Spring polls its prefixes in turn, and a missing one would delay the others.
+//! result has the index of all keys.
 //! Indexes are revisions of the store, but those of read-only keys keep growing when a restored store goes back.
 
 use std::collections::BTreeMap;
@@ -42,7 +42,7 @@ pub struct Keys {
     values: BTreeMap<String, Key>,
     /// The records in the reserved folder, which have the flags and the locks.
     reserved: BTreeMap<String, KeyValue>,
-    history: History,
+    pub history: History,
 }
 
 fn name_of(prefix: &str, kv: &KeyValue) -> String {

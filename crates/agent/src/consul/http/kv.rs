@@ -2,6 +2,8 @@
 //! cached on disk.
 
 use std::convert::Infallible;
+use std::ops::RangeInclusive;
+use std::sync::Arc;
 use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
@@ -10,20 +12,22 @@ use http::StatusCode;
 use serde_json::json;
 use tokio::sync::watch;
 
-use super::bodies::{Encoded, Head};
+use super::bodies::{Content, Encoded, Head};
 use super::fresh::{FreshQuery, LastChange, with_index};
 use super::keys::{Keys, Match};
+use super::listing::{FIRST_PASS_TIME_MAX, Part, Style};
 use super::query::{Blocking, Params};
-use super::{Api, JSON, Response, TEXT, indexed, render, respond};
-use crate::consul::kv::Changes;
+use super::{Api, JSON, Response, TEXT, indexed, render};
+use crate::consul::kv::history::History;
 use crate::consul::kv::layout::{Entry, is_reserved};
-use crate::consul::kv::snapshot::{Listing, Selection, Snapshot};
+use crate::consul::kv::operations::Effect;
+use crate::consul::kv::snapshot::{Selection, Snapshot};
+use crate::consul::kv::tree::{Cursor, folder_of};
+use crate::consul::kv::{Changes, HOLD_TIME, Store};
 use crate::error::{Error, Result};
 use crate::limits::Account;
 use crate::metrics::SKIPPED_KEYS;
 
-/// Consul's limit. Larger values are skipped.
-pub const VALUE_BYTES_MAX: usize = 512 << 10;
 /// Pause after a failed read of the keys.
 const FOLLOW_RETRY: Duration = Duration::from_secs(1);
 
@@ -65,25 +69,51 @@ impl KeyRead {
         Ok(Self { key: key.to_owned(), matching, output, separator })
     }
 
+    fn is_listing(&self) -> bool {
+        self.matching == Match::Prefix && !is_reserved(self.key.as_bytes())
+    }
+
+    /// Returns the folder whose changes end a query with `recurse` while its result is empty.
+    ///
+    /// Spring Cloud Consul watches `config/application/`, `config/shop/` and others in turn, so an empty one would
+    /// delay the changes of its neighbours. Consul wakes such a query too.
+    fn watched_parent(&self) -> Option<&str> {
+        let end = self.key.trim_end_matches('/').rfind('/')?;
+        (self.matching == Match::Prefix && self.output == Output::Rows).then(|| &self.key[..=end])
+    }
+
+    fn last_change_in(&self, history: &History) -> LastChange {
+        let of_result = match self.matching {
+            Match::Exact => history.of_key(&self.key),
+            Match::Prefix => history.of_prefix(&self.key),
+        };
+        let of_missing = self.watched_parent().map_or(of_result, |parent| history.of_prefix(parent));
+        LastChange { of_result, of_missing, of_all: history.index }
+    }
+
+    /// Returns the indexes at which the copy has had its current result.
+    fn indexes_in(&self, keys: &Keys) -> RangeInclusive<u64> {
+        let index = keys.index_of(&self.key, self.matching);
+        let is_missing = keys.select(&self.key, self.matching).next().is_none();
+        let since = if is_missing { self.last_change_in(&keys.history).of_missing } else { index };
+        since..=index
+    }
+
     /// Selects the keys, and encodes them after it has released their lock.
     fn encode_copy(&self, keys: &watch::Receiver<Keys>) -> (Head, Vec<u8>) {
         let keys = keys.borrow();
-        let index = keys.index_of(&self.key, self.matching);
+        let indexes = self.indexes_in(&keys);
         let selected: Vec<_> = keys
             .select(&self.key, self.matching)
             .map(|(name, key)| (name.clone(), keys.entry(name, key)))
             .collect();
         drop(keys);
-        self.encode(&selected, index)
-    }
-
-    fn listing(&self) -> Listing {
-        Listing { prefix: self.key.clone(), separator: self.separator.clone() }
+        self.encode(&selected, indexes)
     }
 
     fn respond(&self, (head, body): Encoded, account: &Account) -> Response {
         let content_type = if self.output == Output::Raw { TEXT } else { JSON };
-        let mut response = respond(head.status, content_type, account.send(body));
+        let mut response = body.respond(head.status, content_type, account);
         if head.status == StatusCode::NOT_FOUND {
             // Some clients parse every body that has the type of JSON, even an empty one.
             response.headers_mut().remove(http::header::CONTENT_TYPE);
@@ -91,15 +121,39 @@ impl KeyRead {
         response
     }
 
-    fn encode(&self, selected: &[(String, Entry)], index: u64) -> (Head, Vec<u8>) {
+    fn encode(&self, selected: &[(String, Entry)], indexes: RangeInclusive<u64>) -> (Head, Vec<u8>) {
+        let (since, index) = indexes.into_inner();
         let body = match (selected, self.output) {
             ([], Output::Names) if self.key.is_empty() => b"[]".to_vec(),
-            ([], _) => return (Head { status: StatusCode::NOT_FOUND, index }, Vec::new()),
+            ([], _) => {
+                let head = Head { since, ..Head::new(StatusCode::NOT_FOUND, index, &[]) };
+                let signal = if self.watched_parent().is_some() { since } else { 0 };
+                return (head.waking_on(signal), Vec::new());
+            }
             ([(_, key)], Output::Raw) => key.value.to_vec(),
-            (_, Output::Names) => names(selected, &self.listing()),
+            (_, Output::Names) => self.encode_names(selected),
             _ => render::list(selected.iter().map(|(name, key)| row(name, key))),
         };
-        (Head { status: StatusCode::OK, index }, body)
+        (Head { since, ..Head::new(StatusCode::OK, index, &body) }, body)
+    }
+
+    /// Lists the names, each up to the end of its folder.
+    fn encode_names(&self, selected: &[(String, Entry)]) -> Vec<u8> {
+        let separator = self.separator.as_deref();
+        let mut names: Vec<_> =
+            selected.iter().map(|(name, _)| folder_of(name, &self.key, separator).unwrap_or(name)).collect();
+        names.dedup();
+        render::list(names.into_iter())
+    }
+
+    fn listing_at(&self, revision: i64) -> (Style, Vec<Part>) {
+        let (style, cursor) = match self.output {
+            Output::Names => (Style::Name, Cursor::names(&self.key, revision, self.separator.clone())),
+            Output::Rows | Output::Raw => {
+                (Style::Row, Cursor::entries(&self.key, revision, Effect::default()))
+            }
+        };
+        (style, vec![Part::Text("["), Part::Tree(cursor), Part::Text("]")])
     }
 }
 
@@ -110,33 +164,51 @@ impl FreshQuery for KeyRead {
 
     fn selection(&self) -> Selection {
         let mut selection = Selection::default();
-        match (self.matching, self.output) {
+        match self.matching {
             _ if is_reserved(self.key.as_bytes()) => selection.keys.push(self.key.clone()),
-            (Match::Exact, _) => selection.add_entry(&self.key),
-            (Match::Prefix, Output::Names) => selection.add_listing(self.listing()),
-            (Match::Prefix, _) => selection.add_tree(&self.key),
+            Match::Exact => selection.add_entry(&self.key),
+            Match::Prefix => selection.add_locks(&self.key),
         }
         selection
     }
 
     fn last_change(&self, changes: &Changes) -> LastChange {
-        let of_result = match self.matching {
-            Match::Exact => changes.keys.of_key(&self.key),
-            Match::Prefix => changes.keys.of_prefix(&self.key),
-        };
-        LastChange { of_result, of_all: changes.keys.index }
+        self.last_change_in(&changes.keys)
     }
 
-    fn encode_snapshot(&self, snapshot: &Snapshot, last_change: LastChange) -> (Head, Vec<u8>) {
-        let names = snapshot.names(&self.key);
-        let selected: Vec<_> = names.filter_map(|name| Some((name.clone(), snapshot.entry(name)?))).collect();
+    fn time_max(&self) -> Duration {
+        if self.is_listing() { FIRST_PASS_TIME_MAX } else { HOLD_TIME }
+    }
 
-        let index = match selected.iter().map(|(_, entry)| entry.modify_index).max() {
-            None => last_change.of_all,
-            Some(newest) if self.matching == Match::Exact => newest,
-            Some(newest) => newest.max(last_change.of_result),
+    async fn encode_snapshot(
+        &self,
+        api: &Api,
+        store: &Arc<Store>,
+        snapshot: Snapshot,
+        last_change: LastChange,
+        account: &Account,
+    ) -> Result<Encoded> {
+        let mut found = None;
+        if self.is_listing() {
+            let (style, parts) = self.listing_at(snapshot.revision);
+            drop(snapshot);
+            let listing = Box::pin(api.measure(store, self.subject(), style, parts, account)).await?;
+            if let Some(newest) = listing.newest {
+                let head = Head::new(StatusCode::OK, newest.max(last_change.of_result), &[]);
+                return Ok((head.waking_on(listing.digest), listing.content));
+            }
+        } else if !is_reserved(self.key.as_bytes()) {
+            found = snapshot.entry(&self.key).map(|entry| (self.key.clone(), entry));
+        }
+
+        let (indexes, bytes) = match &found {
+            Some((_, entry)) => (entry.modify_index..=entry.modify_index, entry.value.len()),
+            None => (last_change.of_missing..=last_change.of_all, 0),
         };
-        self.encode(&selected, index)
+        let read = self.clone();
+        let encode = move || read.encode(found.as_slice(), indexes);
+        let (head, body) = api.bodies.encode(account, self.subject(), bytes, encode).await?;
+        Ok((head, Content::Kept(body)))
     }
 }
 
@@ -164,7 +236,7 @@ impl Api {
 
     async fn open_keys(&self, prefix: &str) -> folkmoot_client::Result<PrefixView> {
         let client = self.client.with_view_limit(self.config.budget().keys_bytes);
-        PrefixView::open_shared(&client, prefix, VALUE_BYTES_MAX).await
+        PrefixView::open_shared(&client, prefix, self.config.kv_max_value_bytes).await
     }
 
     /// Loads the keys, and applies their changes until an error.
@@ -195,7 +267,7 @@ impl Api {
             (view.revision(), view.values().cloned().collect())
         } else {
             let mut response = self.client.get(full).await?;
-            response.kvs.retain(|kv| kv.value.len() <= VALUE_BYTES_MAX);
+            response.kvs.retain(|kv| kv.value.len() <= self.config.kv_max_value_bytes);
             (response.header.revision, response.kvs)
         };
 
@@ -221,7 +293,7 @@ impl Api {
 
     /// Serves `GET /v1/kv/KEY`, which may be a blocking or a consistent query.
     pub(super) async fn read_keys(&self, key: &str, params: &Params, account: &Account) -> Result<Response> {
-        let blocking = Blocking::parse(params)?;
+        let blocking = Blocking::parse(params, &self.config)?;
         let read = KeyRead::parse(key, params)?;
         if self.kv.is_none() {
             return self.read_copy(&read, &blocking, account).await;
@@ -260,18 +332,15 @@ impl Api {
             self.consult_store(account, &folder, catch_up).await?;
         }
 
-        // Wait for a change if the query blocks. Equal queries get the same `slot`, in which they share one body.
+        let encode = || {
+            let estimated_size = self.keys.borrow().bytes_of(key, matching);
+            let keys = self.keys.subscribe();
+            let owned = read.clone();
+            Box::pin(self.bodies.encode(account, &folder, estimated_size, move || owned.encode_copy(&keys)))
+        };
         let query = format!("kv/{read:?}");
-        let (index, slot) =
-            self.bodies.wait(query, blocking, &self.keys, |keys| keys.index_of(key, matching)).await;
-
-        // The slot awaits `encode` only if it has no body for `index` or later yet.
-        let estimated_size = self.keys.borrow().bytes_of(key, matching);
-        let keys = self.keys.subscribe();
-        let owned = read.clone();
-        let encode =
-            Box::pin(self.bodies.encode(account, &folder, estimated_size, move || owned.encode_copy(&keys)));
-        let (head, body) = slot.body(index, encode).await?;
+        let indexes_of = |keys: &Keys| read.indexes_in(keys);
+        let (head, body) = self.bodies.answer(query, blocking, &self.keys, indexes_of, encode).await?;
         Ok(indexed(read.respond((head, body), account), head.index, self.catalog.default_namespace(), None))
     }
 }
@@ -286,12 +355,4 @@ pub fn row(name: &str, entry: &Entry) -> serde_json::Value {
         row["Session"] = session.into();
     }
     row
-}
-
-/// Lists the names, each up to the end of its folder.
-fn names(selected: &[(String, Entry)], listing: &Listing) -> Vec<u8> {
-    let mut names: Vec<_> =
-        selected.iter().map(|(name, _)| listing.folder_of(name).unwrap_or(name)).collect();
-    names.dedup();
-    render::list(names.into_iter())
 }

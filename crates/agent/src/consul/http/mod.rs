@@ -7,6 +7,7 @@ mod fresh;
 mod keys;
 mod kv;
 mod leave;
+mod listing;
 mod metrics;
 mod nodes;
 mod on_demand;
@@ -31,6 +32,7 @@ use folkmoot_client::recipes::registry::Health;
 use folkmoot_tls::Acceptor;
 use http::header::{ALLOW, CONTENT_TYPE, LOCATION, X_CONTENT_TYPE_OPTIONS};
 use http::{HeaderValue, Method, Request, StatusCode, Uri};
+use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt as _, Full};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
@@ -56,7 +58,6 @@ use crate::listener::Listener;
 use crate::local::LocalServices;
 use crate::metrics::{HTTP_ERRORS, HTTP_REQUESTS};
 
-const HEAD_BYTES_MAX: usize = 16 << 10;
 const BODY_BYTES_MAX: usize = 64 << 10;
 /// Longer than the 90 s for which Go's client keeps an idle connection.
 const IDLE_MAX: Duration = Duration::from_secs(120);
@@ -78,7 +79,8 @@ const METRICS_TEXT: &str = "text/plain; version=0.0.4";
 const JSON: &str = "application/json";
 const TEXT: &str = "text/plain; charset=utf-8";
 
-type Response = http::Response<Full<Bytes>>;
+type Body = UnsyncBoxBody<Bytes, Error>;
+type Response = http::Response<Body>;
 
 pub struct Api {
     pub config: Config,
@@ -91,6 +93,7 @@ pub struct Api {
     kv: Option<Arc<crate::consul::kv::Store>>,
     bodies: Arc<Bodies>,
     consistent_reads: FairQueue,
+    large_listings: FairQueue,
     changes: FairQueue,
     catalog_changes: FairQueue,
     surveys: FairQueue,
@@ -98,7 +101,8 @@ pub struct Api {
 }
 
 fn respond(status: StatusCode, content_type: &'static str, body: impl Into<Bytes>) -> Response {
-    let mut response = Response::new(Full::new(body.into()));
+    let body = Full::<Bytes>::new(body.into()).map_err(|never| -> Error { match never {} });
+    let mut response = Response::new(body.boxed_unsync());
     *response.status_mut() = status;
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
     response.headers_mut().insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
@@ -218,6 +222,34 @@ fn require_view(namespace: &Namespace) -> Result<()> {
     Err(Error::unavailable(text))
 }
 
+/// Encodes the current result of a read of the catalog.
+fn encode_view(
+    read: &Read,
+    view: &watch::Receiver<View>,
+    nodes: Option<&Namespace>,
+    predicate: Predicate,
+) -> (Head, Vec<u8>) {
+    let view = view.borrow();
+    let mut index = read.index(&view);
+    let mut records = Vec::new();
+    if let Some(nodes) = nodes {
+        let nodes = nodes.view.borrow();
+        index += nodes.index;
+        records = read.select(&nodes);
+    }
+    let services = read.select(&view);
+    // The service may have been dropped for lack of room during the wait.
+    let is_known = read.service.as_ref().is_none_or(|name| view.can_answer(name));
+    let status = if is_known { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+    // The borrow would block updates of the view during the encoding.
+    drop(view);
+
+    let body = read.encode(&services, &records, predicate);
+    // Gateways watch the list of names to learn of new instances too, which works in Consul.
+    let signal = if read.format == Format::Names { index } else { 0 };
+    (Head::new(status, index, &body).waking_on(signal), body)
+}
+
 /// Returns the error for a path that is not served: 501 within Consul's API, and otherwise 404.
 fn unknown(path: &[&str]) -> Error {
     let text = match path {
@@ -245,8 +277,14 @@ fn is_this_host(owner: &Owner) -> bool {
     matches!(owner, Owner::Address(ip) if *ip == Ipv4Addr::LOCALHOST || ip.is_unspecified())
 }
 
-/// Reads the body of a request, and charges its memory. Fails if it is too large, broken or too slow.
-async fn read_body(mut body: Incoming, bytes_max: usize, charge: &mut Charge) -> Result<Vec<u8>> {
+/// Reads the body of a request, and charges its memory. Fails if it is broken or too slow, and with `advice` if it is
+/// too large.
+async fn read_body(
+    mut body: Incoming,
+    bytes_max: usize,
+    advice: &str,
+    charge: &mut Charge,
+) -> Result<Vec<u8>> {
     let mut bytes = Vec::new();
     let mut length = 0;
     // A large body is read to its end, because the client would otherwise get a reset instead of the error.
@@ -266,7 +304,7 @@ async fn read_body(mut body: Incoming, bytes_max: usize, charge: &mut Charge) ->
 
     if length > bytes_max {
         // Vault and OpenTofu recognise the words "is too large".
-        let text = format!("body is too large limit_bytes={bytes_max}");
+        let text = format!("body is too large, {advice} limit_bytes={bytes_max}");
         return Err(Error::new(StatusCode::PAYLOAD_TOO_LARGE, text));
     }
     if !is_complete {
@@ -289,6 +327,7 @@ impl Api {
             kv,
             bodies: Bodies::new(),
             consistent_reads: FairQueue::new(CONSISTENT_READS),
+            large_listings: FairQueue::new(listing::LARGE_LISTINGS),
             changes: FairQueue::new(CHANGES),
             catalog_changes: FairQueue::new(CATALOG_CHANGES),
             surveys: FairQueue::new(operator::SURVEYS),
@@ -305,7 +344,7 @@ impl Api {
             builder
                 .timer(TokioTimer::new())
                 .header_read_timeout(IDLE_MAX)
-                .max_buf_size(HEAD_BYTES_MAX)
+                .max_buf_size(api.config.http_max_header_bytes)
                 .title_case_headers(true);
             // An error ends only this connection.
             let _ = builder.serve_connection(TokioIo::new(stream), service).await;
@@ -389,7 +428,7 @@ impl Api {
             }
             (&Method::PUT, true) => {
                 let mut charge = account.charge(0);
-                let body = read_body(body, BODY_BYTES_MAX, &mut charge).await?;
+                let body = read_body(body, BODY_BYTES_MAX, "shorten it", &mut charge).await?;
 
                 // The connection counts as active only once its request is complete.
                 let _active_connection = account.write_call();
@@ -423,7 +462,8 @@ impl Api {
         account: &Account,
     ) -> Result<Response> {
         let mut charge = account.charge(0);
-        let body = read_body(body, kv::VALUE_BYTES_MAX, &mut charge).await?;
+        let advice = "raise --kv-max-value-bytes";
+        let body = read_body(body, self.config.kv_max_value_bytes, advice, &mut charge).await?;
         if let Some(response) = redirect(&head.uri) {
             return Ok(response);
         }
@@ -534,7 +574,8 @@ impl Api {
             // Agents measure no round trips. These are the responses of a Consul without coordinates.
             ["v1", "coordinate", "nodes"] => {
                 let index = 1;
-                Blocking::parse(params)?.wait(&namespace.view, |_| index).await;
+                let blocking = Blocking::parse(params, &self.config)?;
+                blocking.wait_until(&namespace.view, |_| !blocking.has_seen(&(index..=index))).await;
                 return Ok(indexed(document(&json!([]), account), index, namespace, None));
             }
             ["v1", "coordinate", "node", ..] => return Err(Error::not_found("nodes have no coordinates")),
@@ -550,7 +591,8 @@ impl Api {
         let (filter, node_meta) = selection::parse(&format, params)?;
         let read =
             Read { format, service, tags, node_meta, with_weight_tag: self.config.traefik_weight_tags };
-        let response = self.read(namespace, read, filter, Blocking::parse(params)?, account).await?;
+        let blocking = Blocking::parse(params, &self.config)?;
+        let response = self.read(namespace, read, filter, blocking, account).await?;
         Ok(with_consistency(response, params))
     }
 
@@ -584,39 +626,29 @@ impl Api {
             }
         }
 
+        let read = Arc::new(read);
         // The two views receive their changes in any order, so only the sum of their indexes moves with each.
-        let index_of =
-            |view: &View| read.index(view) + nodes.as_ref().map_or(0, |nodes| nodes.view.borrow().index);
-        let key = format!("view/{}/{read:?}/{:?}", namespace.name, filter.text);
-        let (index, slot) = self.bodies.wait(key, &blocking, &namespace.view, index_of).await;
-
-        let node_bytes = nodes.as_ref().map_or(0, |nodes| nodes.view.borrow().bytes);
-        let bytes = read.bytes(&namespace.view.borrow()) + node_bytes;
-        let view = namespace.view.subscribe();
-        let encode = move |predicate: Predicate| {
-            let view = view.borrow();
-            let mut index = read.index(&view);
-            let mut records = Vec::new();
-            if let Some(nodes) = &nodes {
-                let nodes = nodes.view.borrow();
-                index += nodes.index;
-                records = read.select(&nodes);
-            }
-            let services = read.select(&view);
-            // The service may have been dropped for lack of room during the wait.
-            let is_known = read.service.as_ref().is_none_or(|name| view.can_answer(name));
-            let status = if is_known { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
-            // The borrow would block updates of the view during the encoding.
-            drop(view);
-            (Head { status, index }, read.encode(&services, &records, predicate))
+        let indexes_of = |view: &View| {
+            let index = read.index(view) + nodes.as_ref().map_or(0, |nodes| nodes.view.borrow().index);
+            index..=index
         };
-        let encoded = Box::pin(self.encode_filtered(account, &subject, bytes, filter, encode));
-        let (Head { status, index }, body) = slot.body(index, encoded).await?;
+        let encode = || {
+            let node_bytes = nodes.as_ref().map_or(0, |nodes| nodes.view.borrow().bytes);
+            let bytes = read.bytes(&namespace.view.borrow()) + node_bytes;
+            let view = namespace.view.subscribe();
+            let read = read.clone();
+            let nodes = nodes.clone();
+            let encode = move |predicate: Predicate| encode_view(&read, &view, nodes.as_deref(), predicate);
+            Box::pin(self.encode_filtered(account, &subject, bytes, filter.clone(), encode))
+        };
+        let key = format!("view/{}/{read:?}/{:?}", namespace.name, filter.text);
+        let (Head { status, index, .. }, body) =
+            self.bodies.answer(key, &blocking, &namespace.view, indexes_of, encode).await?;
         if status != StatusCode::OK {
             return Err(namespace.unread(&subject));
         }
 
-        Ok(indexed(respond(status, JSON, account.send(body)), index, namespace, Some(&subject)))
+        Ok(indexed(body.respond(status, JSON, account), index, namespace, Some(&subject)))
     }
 
     /// Runs a consistent read once it has a permit.

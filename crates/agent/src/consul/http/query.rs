@@ -1,16 +1,17 @@
 //! The parameters of a request, and blocking queries.
 
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use crate::config::Config;
 use crate::definition::parse_duration;
 use crate::error::{Error, Result};
 use crate::metrics::BLOCKING_QUERIES;
 
 const WAIT_DEFAULT: Duration = Duration::from_secs(300);
-const WAIT_MAX: Duration = Duration::from_secs(600);
 const PARAMETERS_MAX: usize = 64;
 /// Parameters that would narrow a result. If they were ignored, traffic would go to the wrong instances.
 const UNSUPPORTED: [&str; 4] = ["ns", "peer", "partition", "sameness-group"];
@@ -77,46 +78,46 @@ fn parse_wait(text: Option<&str>) -> Result<Duration> {
     let length = parse_duration(unsigned).ok_or_else(|| wrong("wait", "a duration, such as 30s"))?;
 
     let is_positive = !text.starts_with('-') && !length.is_zero();
-    Ok(if is_positive { length.min(WAIT_MAX) } else { WAIT_DEFAULT })
+    Ok(if is_positive { length } else { WAIT_DEFAULT })
 }
 
 /// The parameters of a blocking query.
 pub struct Blocking {
     index: u64,
-    wait: Duration,
-    start: Instant,
+    deadline: Instant,
     pub is_consistent: bool,
 }
 
 impl Blocking {
-    pub fn parse(params: &Params) -> Result<Self> {
+    pub fn parse(params: &Params, config: &Config) -> Result<Self> {
         let index = match params.get("index") {
             Some(text) => text.parse().map_err(|_| wrong("index", "a number from 0"))?,
             None => 0,
         };
-        let wait = parse_wait(params.get("wait"))?;
+        let wait = parse_wait(params.get("wait"))?.min(Duration::from_secs(config.max_query_time));
 
         let is_consistent = params.has("consistent");
         if is_consistent && (params.has("stale") || params.has("cached")) {
             return Err(Error::invalid("the parameter consistent excludes stale and cached"));
         }
-        Ok(Self { index, wait, start: Instant::now(), is_consistent })
+        Ok(Self { index, deadline: Instant::now() + wait, is_consistent })
     }
 
-    /// Returns the end of the wait if the query must wait for a result with another index than this one.
-    pub fn blocks_until(&self, index: u64) -> Option<Instant> {
-        let deadline = self.start + self.wait;
-        (index == self.index && Instant::now() < deadline).then_some(deadline)
+    /// Returns whether the client already has the result with these indexes. A higher index doesn't count, because it
+    /// may come from another agent or a restored store.
+    pub fn has_seen(&self, indexes: &RangeInclusive<u64>) -> bool {
+        self.index > 0 && indexes.contains(&self.index)
     }
 
-    /// Waits while the client has exactly the current index. Any other may come from another agent or a restored store.
-    pub async fn wait<T>(&self, state: &watch::Sender<T>, index_of: impl Fn(&T) -> u64) {
-        self.wait_until(state, |state| index_of(state) != self.index).await;
+    /// Returns whether the query may go on waiting with an unchanged result at `index`. If the store has gone back, the
+    /// client must learn that at once.
+    pub fn may_wait_at(&self, index: u64) -> bool {
+        index >= self.index && Instant::now() < self.deadline
     }
 
     /// Waits for a condition, for at most the time that the client has allowed.
-    pub async fn wait_until<T>(&self, state: &watch::Sender<T>, condition: impl Fn(&T) -> bool) {
+    pub async fn wait_until<T>(&self, state: &watch::Sender<T>, condition: impl FnMut(&T) -> bool) {
         let _counted = BLOCKING_QUERIES.enter();
-        let _ = tokio::time::timeout(self.wait, state.subscribe().wait_for(condition)).await;
+        let _ = tokio::time::timeout_at(self.deadline, state.subscribe().wait_for(condition)).await;
     }
 }

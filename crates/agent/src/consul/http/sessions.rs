@@ -7,11 +7,11 @@ use folkmoot_client::KeyValue;
 use http::StatusCode;
 use serde_json::{Value, json};
 
-use super::bodies::Head;
+use super::bodies::{Content, Encoded, Head};
 use super::fresh::{FreshQuery, LastChange, with_index};
 use super::query::{Blocking, Params};
 use super::txn::KvWriter;
-use super::{Api, JSON, Response, document, render, respond, unknown};
+use super::{Api, JSON, Response, document, render, unknown};
 use crate::consul::kv::layout::{Behavior, Folder, LOCK_DELAY_DEFAULT, NODE_CHECK, Session, decode, encode};
 use crate::consul::kv::snapshot::{Selection, Snapshot};
 use crate::consul::kv::{Caller, Changes, Store};
@@ -19,7 +19,6 @@ use crate::definition::{Fields, parse_duration};
 use crate::error::{Error, Result};
 use crate::limits::Account;
 
-const TTL_MIN: Duration = Duration::from_secs(10);
 const TTL_MAX: Duration = Duration::from_secs(24 * 3600);
 /// Consul takes a smaller number of nanoseconds for seconds.
 const DELAY_NANOSECONDS_MIN: u64 = 1000;
@@ -51,10 +50,27 @@ impl FreshQuery for SessionRead {
     }
 
     fn last_change(&self, changes: &Changes) -> LastChange {
-        LastChange { of_result: changes.sessions, of_all: changes.sessions }
+        LastChange::at(changes.sessions)
     }
 
-    fn encode_snapshot(&self, snapshot: &Snapshot, last_change: LastChange) -> (Head, Vec<u8>) {
+    async fn encode_snapshot(
+        &self,
+        api: &Api,
+        _: &Arc<Store>,
+        snapshot: Snapshot,
+        last_change: LastChange,
+        account: &Account,
+    ) -> Result<Encoded> {
+        let bytes = snapshot.bytes;
+        let read = self.clone();
+        let encode = move || read.encode(&snapshot, last_change);
+        let (head, body) = api.bodies.encode(account, SUBJECT, bytes, encode).await?;
+        Ok((head, Content::Kept(body)))
+    }
+}
+
+impl SessionRead {
+    fn encode(&self, snapshot: &Snapshot, last_change: LastChange) -> (Head, Vec<u8>) {
         let revisions =
             snapshot.records(Folder::Sessions).map(|(_, record)| record.mod_revision.unsigned_abs());
         let index = revisions.fold(last_change.of_result, u64::max);
@@ -64,7 +80,8 @@ impl FreshQuery for SessionRead {
             Self::One(_) | Self::All => true,
         };
         let rows = snapshot.records(Folder::Sessions).filter_map(|(id, record)| row(id, record));
-        (Head { status: StatusCode::OK, index }, render::list(rows.filter(is_selected)))
+        let body = render::list(rows.filter(is_selected));
+        (Head::new(StatusCode::OK, index, &body), body)
     }
 }
 
@@ -112,15 +129,17 @@ fn parse_lock_delay(fields: &mut Fields) -> Result<Duration> {
 }
 
 /// Returns `None` for a session without a TTL.
-fn parse_ttl(text: &str) -> Result<Option<Duration>> {
+fn parse_ttl(text: &str, ttl_min: Duration) -> Result<Option<Duration>> {
     if text.is_empty() {
         return Ok(None);
     }
     match parse_duration(text).filter(|_| !text.starts_with('-')) {
         Some(Duration::ZERO) => Ok(None),
-        Some(ttl) if (TTL_MIN..=TTL_MAX).contains(&ttl) => Ok(Some(ttl)),
+        Some(ttl) if (ttl_min..=TTL_MAX).contains(&ttl) => Ok(Some(ttl)),
         // Patroni recognises the status and the first words.
-        _ => Err(Error::internal("Invalid Session TTL, expected a duration from 10s to 24h field=TTL")),
+        _ => Err(Error::internal(format!(
+            "Invalid Session TTL, expected a duration from {ttl_min:?} (--min-session-ttl) to 24h field=TTL"
+        ))),
     }
 }
 
@@ -192,8 +211,9 @@ impl Api {
             _ => return Err(unknown(&["v1"])),
         };
 
-        let (head, body) = self.read_fresh(store, &read, &Blocking::parse(params)?, account).await?;
-        Ok(with_index(respond(head.status, JSON, account.send(body)), head.index))
+        let blocking = Blocking::parse(params, &self.config)?;
+        let (head, body) = self.read_fresh(store, &read, &blocking, account).await?;
+        Ok(with_index(body.respond(head.status, JSON, account), head.index))
     }
 
     /// Serves `create`, `renew` and `destroy`. `path` is the part after `/v1/session/`.
@@ -231,7 +251,7 @@ impl Api {
     async fn create_session(&self, store: &Arc<Store>, caller: Caller, body: &[u8]) -> Result<String> {
         let own_node = &self.local.node;
         let session = parse_session(body, own_node)?;
-        let ttl = parse_ttl(&session.ttl)?;
+        let ttl = parse_ttl(&session.ttl, Duration::from_secs(self.config.min_session_ttl))?;
 
         let node = &session.node;
         if node != own_node {

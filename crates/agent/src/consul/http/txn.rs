@@ -1,26 +1,27 @@
 //! Writes of keys: `PUT` and `DELETE` of `/v1/kv/KEY`, and `/v1/txn`. A single write is a transaction of one operation.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use http::{Method, StatusCode};
 use serde_json::{Map, Value, json};
 
-use super::kv::row;
+use super::listing::{FIRST_PASS_TIME_MAX, Part, Style};
 use super::query::Params;
 use super::scopes::Scopes;
 use super::{Api, JSON, Response, document, render, respond};
-use crate::consul::kv::layout::{RESERVED, is_reserved};
-use crate::consul::kv::operations::{Operation, Refusal, Verb};
-use crate::consul::kv::{Caller, SESSIONS_MAX, Store};
+use crate::consul::kv::layout::check_name;
+use crate::consul::kv::operations::{Operation, Refusal, Row, Verb};
+use crate::consul::kv::tree::{COMPACTED, Cursor};
+use crate::consul::kv::{Caller, Store, unread_results};
 use crate::definition::Fields;
 use crate::error::{Error, Result};
 use crate::limits::Account;
 
-const OPERATIONS_MAX: usize = 64;
-/// A transaction of the store repeats a key several times, and must fit into one request.
-const KEY_BYTES_MAX: usize = 4 << 10;
+/// The limit of Consul 1.15.
+const OPERATIONS_MAX: usize = 128;
+/// Ends the response to a transaction without writes.
+const END_OF_READ: &str = r#","Index":0,"LastContact":0,"KnownLeader":true,"ConsistencyLevel":""}"#;
 
 /// Fails unless the name of an operation is valid, and the token covers it.
 fn check(operation: &Operation, scopes: &Scopes) -> Result<()> {
@@ -28,15 +29,7 @@ fn check(operation: &Operation, scopes: &Scopes) -> Result<()> {
     if key.is_empty() && operation.verb != Verb::DeleteTree && operation.verb != Verb::GetTree {
         return Err(Error::invalid("missing key name"));
     }
-    if is_reserved(key.as_bytes()) {
-        return Err(Error::invalid(format!("this folder is reserved, choose another key folder={RESERVED}")));
-    }
-    // Decoding replaces invalid bytes, so that different keys would become one.
-    if key.len() > KEY_BYTES_MAX || key.contains([char::REPLACEMENT_CHARACTER, '\0']) {
-        return Err(Error::invalid(format!(
-            "invalid key, expected UTF-8 without a zero byte limit_bytes={KEY_BYTES_MAX}"
-        )));
-    }
+    check_name(key)?;
 
     if operation.verb.is_write() { scopes.require_write(key) } else { scopes.require_read_of(key) }
 }
@@ -112,14 +105,9 @@ fn parse_transaction(body: &[u8], scopes: &Scopes) -> Result<Vec<Operation>> {
     let items: Option<Vec<Map<String, Value>>> = serde_json::from_slice(body).map_err(invalid)?;
     let items = items.unwrap_or_default();
 
-    let too_many = |things: &str, limit: usize| {
-        Error::new(
-            StatusCode::PAYLOAD_TOO_LARGE,
-            format!("too many {things}, split the transaction limit={limit}"),
-        )
-    };
     if items.len() > OPERATIONS_MAX {
-        return Err(too_many("operations", OPERATIONS_MAX));
+        let text = format!("too many operations, split the transaction limit={OPERATIONS_MAX}");
+        return Err(Error::new(StatusCode::PAYLOAD_TOO_LARGE, text));
     }
 
     let mut operations = Vec::new();
@@ -129,12 +117,33 @@ fn parse_transaction(body: &[u8], scopes: &Scopes) -> Result<Vec<Operation>> {
         check(&operation, scopes).map_err(with_position)?;
         operations.push(operation);
     }
-
-    let sessions: BTreeSet<_> = operations.iter().map(|operation| &operation.session).collect();
-    if sessions.len() > SESSIONS_MAX {
-        return Err(too_many("sessions", SESSIONS_MAX));
-    }
     Ok(operations)
+}
+
+/// Returns the response to an applied transaction. `revision` is that of the snapshot on which it was evaluated.
+fn results(rows: Vec<Row>, revision: i64, end: &'static str) -> Vec<Part> {
+    let mut parts = vec![Part::Text(r#"{"Results":["#)];
+    for row in rows {
+        match (row, parts.last_mut()) {
+            (Row::Key(name, entry), Some(Part::Keys(page))) => page.push((name, entry)),
+            (Row::Key(name, entry), _) => parts.push(Part::Keys(vec![(name, entry)])),
+            (Row::Tree(prefix, earlier), _) => {
+                parts.push(Part::Tree(Cursor::entries(&prefix, revision, earlier)))
+            }
+        }
+    }
+    parts.extend([Part::Text(r#"],"Errors":null"#), Part::Text(end)]);
+    parts
+}
+
+/// Returns the response to a refused transaction.
+fn errors(refusals: &[(usize, Refusal)], operations: &[Operation], end: &str) -> Vec<u8> {
+    let describe =
+        |&(at, refusal): &(usize, Refusal)| json!({"OpIndex": at, "What": refusal.describe(&operations[at])});
+    let mut body = br#"{"Results":null,"Errors":"#.to_vec();
+    body.extend(render::list(refusals.iter().map(describe)));
+    body.extend(end.bytes());
+    body
 }
 
 /// A client's access to the store, for one change of keys or sessions.
@@ -175,37 +184,31 @@ impl Api {
         let operations = parse_transaction(&body, writer.scopes)?;
         drop(body);
 
+        let KvWriter { store, account, .. } = *writer;
         let first_key = operations.first().map_or("", |operation| &operation.key);
-        let caller = writer.caller(first_key);
-        let (outcome, snapshot) = writer.store.transact(&caller, &operations).await?;
-
+        let folder = first_key.split('/').next().unwrap_or_default();
         let is_read = !operations.iter().any(|operation| operation.verb.is_write());
-        let is_applied = outcome.refusals.is_empty();
-        let describe = |&(at, refusal): &(usize, Refusal)| json!({"OpIndex": at, "What": refusal.describe(&operations[at])});
-        let errors = render::list(outcome.refusals.iter().map(describe));
+        let end = if is_read { END_OF_READ } else { "}" };
 
-        let bytes = outcome.rows.iter().map(|(name, entry)| name.len() + entry.value.len()).sum();
-        let encode = move || {
-            let mut body = br#"{"Results":"#.to_vec();
-            if is_applied {
-                body.extend(render::list(
-                    outcome.rows.iter().map(|(name, entry)| json!({"KV": row(name, entry)})),
-                ));
-                body.extend(br#","Errors":null"#);
-            } else {
-                body.extend(br#"null,"Errors":"#);
-                body.extend(errors);
+        let caller = writer.caller(first_key);
+        let response = loop {
+            let (outcome, snapshot) = store.transact(&caller, &operations).await?;
+            if !outcome.refusals.is_empty() {
+                let body = errors(&outcome.refusals, &operations, end);
+                break respond(StatusCode::CONFLICT, JSON, account.charged(body));
             }
-            if is_read {
-                body.extend(br#","Index":0,"LastContact":0,"KnownLeader":true,"ConsistencyLevel":"""#);
+
+            // From here on, the rows are charged to the connection.
+            let parts = results(outcome.rows, snapshot.revision, end);
+            drop(snapshot);
+            let first_pass = Box::pin(self.measure(store, folder, Style::TransactionResult, parts, account));
+            match writer.caller(first_key).with_time_max(FIRST_PASS_TIME_MAX).in_time(first_pass).await {
+                Ok(listing) => break listing.content.respond(StatusCode::OK, JSON, account),
+                Err(_) if !is_read => return Err(unread_results()),
+                Err(error) if error.status == COMPACTED => {}
+                Err(error) => return Err(error),
             }
-            body.push(b'}');
-            (snapshot, body)
         };
-        let (_, body) = self.bodies.encode(writer.account, "/txn", bytes, encode).await?;
-
-        let status = if is_applied { StatusCode::OK } else { StatusCode::CONFLICT };
-        let response = respond(status, JSON, writer.account.send(body));
         Ok(if is_read { super::fresh::from_leader(response) } else { response })
     }
 }

@@ -12,11 +12,9 @@ use super::layout::Folder;
 use super::operations::{Effect, Operation, Verb};
 use super::snapshot::Snapshot;
 
-/// The store allows 128 conditions or operations, summed over the levels of nested transactions. Three levels of
-/// writes take the rest.
+/// The store allows 128 conditions or operations, summed over the levels of nested transactions, and the writes need
+/// the rest. A transaction exceeds this number only with one condition for each key and session.
 const CONDITIONS_MAX: usize = 104;
-/// Leaves room for one condition for each of 64 keys, and for a few more.
-pub const SESSIONS_MAX: usize = 32;
 
 /// The part of a snapshot that must still be true at the commit.
 #[derive(Clone, Copy, PartialEq)]
@@ -38,13 +36,14 @@ pub fn conditions(
 
     let of_keys = operations.iter().filter(|operation| !operation.verb.is_of_tree());
     let names: BTreeSet<_> = of_keys.map(|operation| operation.key.as_str()).collect();
+    let has_room = conditions.len() + names.len() <= CONDITIONS_MAX;
     let mut spare = CONDITIONS_MAX.saturating_sub(conditions.len() + names.len());
 
     // Each key has room for one condition. The spare ones go to the keys that have changed last.
     let mut names = Vec::from_iter(names);
     names.sort_by_key(|name| Reverse(snapshot.modified_at(Folder::Values, name)));
     for name in names {
-        if guard == Guard::Effect {
+        if guard == Guard::Effect && has_room {
             let narrow = same_effect(snapshot, name, operations, effect);
             if let Some(left) = (spare + 1).checked_sub(narrow.len()) {
                 spare = left;

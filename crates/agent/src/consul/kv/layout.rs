@@ -7,6 +7,7 @@ use folkmoot_client::KeyValue;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use crate::error::{Error, Result};
 use crate::metrics::DAMAGED_KV_RECORDS;
 
 /// The folder of all records other than values. Consul's API neither shows nor changes it.
@@ -18,6 +19,8 @@ pub const NODE_CHECK: &str = "serfHealth";
 pub const LOCK_DELAY_DEFAULT: Duration = Duration::from_secs(15);
 /// Consul accepts a longer delay, and applies this one.
 const LOCK_DELAY_MAX: Duration = Duration::from_secs(60);
+/// A transaction of the store repeats a key several times, and must fit into one request.
+const KEY_BYTES_MAX: usize = 4 << 10;
 /// Estimated memory of a record, without its key and its value.
 const RECORD_BYTES: usize = 128;
 
@@ -63,6 +66,20 @@ impl Folder {
 
 pub fn is_reserved(key: &[u8]) -> bool {
     key.starts_with(RESERVED.as_bytes())
+}
+
+/// Fails unless Consul's API may write a key with this name.
+pub fn check_name(key: &str) -> Result<()> {
+    if is_reserved(key.as_bytes()) {
+        return Err(Error::invalid(format!("this folder is reserved, choose another key folder={RESERVED}")));
+    }
+    // Decoding replaces invalid bytes, so that different keys would become one.
+    if key.len() > KEY_BYTES_MAX || key.contains([char::REPLACEMENT_CHARACTER, '\0']) {
+        return Err(Error::invalid(format!(
+            "invalid key, expected UTF-8 without a zero byte limit_bytes={KEY_BYTES_MAX}"
+        )));
+    }
+    Ok(())
 }
 
 /// Returns whether the record of a node, or its absence, shows that the node has been away since a revision.

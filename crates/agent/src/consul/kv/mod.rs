@@ -18,6 +18,7 @@ mod plan;
 mod release;
 mod sessions;
 pub mod snapshot;
+pub mod tree;
 mod trouble;
 mod upkeep;
 
@@ -34,7 +35,6 @@ use tokio::sync::{Notify, RwLock, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 
 pub use self::changes::Changes;
-pub use self::conditions::SESSIONS_MAX;
 use self::conditions::{Guard, conditions};
 use self::layout::{Folder, Session};
 use self::live::Live;
@@ -48,7 +48,7 @@ use crate::local::LocalServices;
 use crate::metrics::KV_CONFLICTS;
 
 /// A request waits this long for the store, as it waits for a leader in Consul.
-const HOLD_TIME: Duration = Duration::from_secs(7);
+pub const HOLD_TIME: Duration = Duration::from_secs(7);
 /// The time of a request while the agent is cut off. The store may just have returned.
 const CUT_OFF_HOLD_TIME: Duration = Duration::from_millis(500);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
@@ -58,6 +58,7 @@ const CONFLICT_PAUSE_MAX: Duration = Duration::from_millis(10);
 const LARGE_DIVISOR: usize = 64;
 const LARGE_SNAPSHOTS: Width = Width { subject: 1, owner: 2, all: 3 };
 const READS: Width = Width { subject: 8, owner: 24, all: 32 };
+const PAGES: Width = Width { subject: 8, owner: 12, all: 16 };
 const WRITES: Width = Width { subject: 16, owner: 48, all: 64 };
 /// Renewals have their own queue, so that no other flood can end a session.
 const RENEWALS: Width = Width { subject: 2, owner: 24, all: 32 };
@@ -70,6 +71,7 @@ pub struct Caller {
     /// Requests with different subjects wait in different queues.
     subject: String,
     start: Instant,
+    time_max: Duration,
     /// The attempts that have lost against other writers.
     conflicts: AtomicU32,
     is_cut_off: watch::Receiver<bool>,
@@ -78,6 +80,11 @@ pub struct Caller {
 impl Caller {
     pub fn with_write_prefixes(self, prefixes: &[String]) -> Self {
         Self { write_prefixes: prefixes.to_vec(), ..self }
+    }
+
+    /// Replaces [`HOLD_TIME`]. The request still fails early once the agent is cut off from the store.
+    pub fn with_time_max(self, time_max: Duration) -> Self {
+        Self { time_max, ..self }
     }
 
     /// Returns the share that a session of this client counts towards, if the client has a token.
@@ -107,7 +114,7 @@ impl Caller {
         };
         tokio::select! {
             result = step => return result,
-            () = sleep_until(self.start + HOLD_TIME) => {}
+            () = sleep_until(self.start + self.time_max) => {}
             () = cut_off => {}
         }
 
@@ -158,6 +165,23 @@ fn store_error(error: folkmoot_client::Error) -> Error {
     }
 }
 
+/// Converts the store's refusal of a write, and names the setting if the write was too large for it.
+fn write_error(error: folkmoot_client::Error) -> Error {
+    let flag = if error.kind() == ErrorKind::TooManyOps {
+        "--max-txn-ops"
+    } else if ["request is too large", "larger than max"].iter().any(|text| error.message().contains(text)) {
+        "--max-request-bytes"
+    } else {
+        return store_error(error);
+    };
+    let text = format!("the write is too large for the store, split it or raise {flag} on all members");
+    Error::new(StatusCode::PAYLOAD_TOO_LARGE, text)
+}
+
+pub fn unread_results() -> Error {
+    Error::internal("the transaction has been applied, but its results could not be read")
+}
+
 /// The last attempt to apply operations.
 struct Attempt {
     snapshot: Snapshot,
@@ -184,6 +208,7 @@ pub struct Store {
     /// Each creation of a session holds a read lock, so that none ends after the node has left.
     has_departed: RwLock<bool>,
     reads: FairQueue,
+    pages: FairQueue,
     writes: FairQueue,
     renewals: FairQueue,
     large_snapshots: FairQueue,
@@ -205,6 +230,7 @@ impl Store {
             sweep_due: Notify::new(),
             has_departed: RwLock::default(),
             reads: FairQueue::new(READS),
+            pages: FairQueue::new(PAGES),
             writes: FairQueue::new(WRITES),
             renewals: FairQueue::new(RENEWALS),
             large_snapshots: FairQueue::new(LARGE_SNAPSHOTS),
@@ -219,6 +245,7 @@ impl Store {
             write_prefixes: Vec::new(),
             subject,
             start: Instant::now(),
+            time_max: HOLD_TIME,
             conflicts: AtomicU32::new(0),
             is_cut_off: self.is_cut_off.subscribe(),
         }
@@ -237,7 +264,7 @@ impl Store {
         Ok(attempt.outcome.refusals.first().map(|(_, refusal)| *refusal))
     }
 
-    /// Applies all operations or none. Also returns the snapshot, whose permit must last while the rows are in memory.
+    /// Applies all operations or none. Also returns the snapshot from which the rows come.
     pub async fn transact(&self, caller: &Caller, operations: &[Operation]) -> Result<(Outcome, Snapshot)> {
         let selection = operations::selection(operations);
         if !operations.iter().any(|operation| operation.verb.is_write()) {
@@ -265,9 +292,7 @@ impl Store {
         drop((snapshot, outcome.rows));
         let reload = tokio::time::timeout(HOLD_TIME, Box::pin(self.load(caller, &selection, before_commit)));
         let Ok(Ok(found)) = reload.await else {
-            return Err(Error::internal(
-                "the transaction has been applied, but its results could not be read",
-            ));
+            return Err(unread_results());
         };
         let written = outcome.effect.keys.into_keys();
         commit.overwritten =
@@ -332,7 +357,7 @@ impl Store {
                 )));
             }
             Err(error) if is_transient(&error) || error.kind() == ErrorKind::LeaseNotFound => RETRY_PAUSE,
-            Err(error) => return Err(store_error(error)),
+            Err(error) => return Err(write_error(error)),
         };
         sleep(pause).await;
         Ok(None)

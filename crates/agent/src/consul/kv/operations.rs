@@ -83,7 +83,7 @@ impl Refusal {
 }
 
 /// The net change of a transaction: first the trees are deleted, and then the keys are written.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Effect {
     pub deleted_trees: BTreeSet<String>,
     /// `None` deletes a key.
@@ -100,10 +100,18 @@ impl Effect {
     }
 }
 
+/// The result of one operation.
+#[derive(Debug)]
+pub enum Row {
+    Key(String, Entry),
+    /// Stands for the keys with this prefix at the snapshot's revision, after the changes of earlier operations.
+    Tree(String, Effect),
+}
+
 /// The result of a transaction. With a refusal, its rows and its effect are void.
 #[derive(Debug, Default)]
 pub struct Outcome {
-    pub rows: Vec<(String, Entry)>,
+    pub rows: Vec<Row>,
     /// By the position of the operation.
     pub refusals: Vec<(usize, Refusal)>,
     pub effect: Effect,
@@ -114,8 +122,7 @@ pub fn selection(operations: &[Operation]) -> Selection {
     let mut selection = Selection::default();
     for Operation { verb, key, session, .. } in operations {
         match verb {
-            Verb::DeleteTree => selection.ranges.push(Folder::Locks.key(key)),
-            Verb::GetTree => selection.add_tree(key),
+            Verb::DeleteTree | Verb::GetTree => selection.add_locks(key),
             _ => selection.add_entry(key),
         }
         if *verb == Verb::Lock {
@@ -222,7 +229,7 @@ impl Evaluation<'_> {
             Verb::DeleteTree => self.delete_tree(name),
             Verb::Get | Verb::GetOrEmpty => {
                 require(exists || operation.verb == Verb::GetOrEmpty, Refusal::Missing)?;
-                self.outcome.rows.push((name.clone(), old));
+                self.outcome.rows.push(Row::Key(name.clone(), old));
             }
             Verb::GetTree => self.get_tree(name),
             Verb::CheckIndex => {
@@ -254,7 +261,7 @@ impl Evaluation<'_> {
     }
 
     fn report_without_value(&mut self, name: &str, entry: Entry) {
-        self.outcome.rows.push((name.to_owned(), Entry { value: Bytes::new(), ..entry }));
+        self.outcome.rows.push(Row::Key(name.to_owned(), Entry { value: Bytes::new(), ..entry }));
     }
 
     fn delete_tree(&mut self, tree: &str) {
@@ -267,10 +274,8 @@ impl Evaluation<'_> {
     }
 
     fn get_tree(&mut self, tree: &str) {
-        let written = self.outcome.effect.keys.keys().filter(|name| name.starts_with(tree));
-        let names: BTreeSet<_> = self.snapshot.names(tree).chain(written).collect();
-        let rows: Vec<_> =
-            names.into_iter().filter_map(|name| Some((name.clone(), self.entry(name)?))).collect();
-        self.outcome.rows.extend(rows);
+        let mut earlier = self.outcome.effect.clone();
+        earlier.keys.retain(|name, _| name.starts_with(tree));
+        self.outcome.rows.push(Row::Tree(tree.to_owned(), earlier));
     }
 }

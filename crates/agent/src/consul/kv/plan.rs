@@ -8,19 +8,19 @@ use folkmoot_client::{Compare, Delete, Keys, Op, OpResponse, Put, Txn, TxnRespon
 use super::layout::{Entry, Folder, Meta, RESERVED, encode};
 use super::operations::Effect;
 use super::snapshot::Snapshot;
-
-const OPERATIONS_PER_LEVEL: usize = 8;
+use crate::consul::nesting::nest;
 
 /// Returns a transaction that applies `effect` if all conditions hold.
 pub fn transaction(snapshot: &Snapshot, effect: &Effect, conditions: Vec<Compare>) -> Txn {
     let mut writes = Vec::new();
     for (name, entry) in &effect.keys {
-        writes.extend(write_entry(snapshot, name, entry.as_ref()));
+        let is_unchanged = conditions.contains(&snapshot.unchanged(Folder::Values, name));
+        writes.extend(write_entry(snapshot, name, entry.as_ref(), is_unchanged));
     }
     for tree in &effect.deleted_trees {
         writes.extend(delete_tree(tree, effect));
     }
-    conditions.into_iter().fold(nest(writes), Txn::when)
+    nest(conditions, writes)
 }
 
 /// Returns whether a transaction has made a new revision. A deletion of nothing makes none.
@@ -33,7 +33,8 @@ pub fn has_changed(response: &TxnResponse) -> bool {
     })
 }
 
-fn write_entry(snapshot: &Snapshot, name: &str, entry: Option<&Entry>) -> Vec<Op> {
+/// `is_unchanged` says that the conditions require the key to be as in the snapshot.
+fn write_entry(snapshot: &Snapshot, name: &str, entry: Option<&Entry>, is_unchanged: bool) -> Vec<Op> {
     let value = entry.map(|entry| entry.value.to_vec());
     let meta = entry.map(|entry| &entry.meta).filter(|meta| **meta != Meta::default());
     let lock = entry.and_then(|entry| entry.lock.as_ref());
@@ -43,7 +44,7 @@ fn write_entry(snapshot: &Snapshot, name: &str, entry: Option<&Entry>) -> Vec<Op
     let write = |(folder, content): (Folder, Option<Vec<u8>>)| match content {
         Some(content) => Some(Put::new(folder.key(name), content).into()),
         // The conditions of a write always cover the lock. The other records may have appeared since the snapshot.
-        None if folder == Folder::Locks && snapshot.record(folder, name).is_none() => None,
+        None if (is_unchanged || folder == Folder::Locks) && snapshot.record(folder, name).is_none() => None,
         None => Some(Delete::new(folder.key(name)).into()),
     };
     records.into_iter().filter_map(write).collect()
@@ -81,15 +82,6 @@ pub fn ranges_around(prefix: &str, spared: impl Iterator<Item = String>) -> Vec<
     }
     ranges.push(Keys::range(start..end));
     ranges
-}
-
-/// Puts operations into nested transactions, so that no level is long.
-fn nest(mut operations: Vec<Op>) -> Txn {
-    let group = |operations: &[Op]| operations.iter().cloned().fold(Txn::new(), Txn::and_then);
-    while operations.len() > OPERATIONS_PER_LEVEL {
-        operations = operations.chunks(OPERATIONS_PER_LEVEL).map(|chunk| group(chunk).into()).collect();
-    }
-    group(&operations)
 }
 
 #[cfg(test)]

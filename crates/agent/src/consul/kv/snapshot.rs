@@ -6,16 +6,15 @@ use folkmoot_client::embedding::{is_over_limit, limit_reads};
 use folkmoot_client::kv::GetOptions;
 use folkmoot_client::{Client, Compare, Error, Get, Is, KeyValue, Keys, Txn};
 
-use super::history::below;
-use super::layout::{Entry, Folder, Lock, Session, decode, is_reserved, record_bytes};
+use super::layout::{Entry, Folder, Lock, Session, decode, record_bytes};
 use super::plan::ranges_around;
 use crate::limits::Permit;
 
 /// The store's default limit.
 const GETS_PER_TRANSACTION: usize = 128;
 /// The store loads all values of a page, whatever their size. So pages grow only while they are small.
-const FIRST_PAGE_KEYS: usize = 64;
-const PAGE_GROWTH: usize = 4;
+pub(super) const FIRST_PAGE_KEYS: usize = 64;
+pub(super) const PAGE_GROWTH: usize = 4;
 const PAGE_BYTES: usize = 256 << 10;
 
 /// Records to read, by their keys below `--kv-prefix`. A repeated one counts again towards the limit, because it is
@@ -25,23 +24,6 @@ pub struct Selection {
     pub keys: Vec<String>,
     /// Prefixes.
     pub ranges: Vec<String>,
-    pub listing: Option<Listing>,
-}
-
-/// The names of values. Of those that are equal up to a separator after the prefix, only the first is kept.
-#[derive(Debug)]
-pub struct Listing {
-    pub prefix: String,
-    pub separator: Option<String>,
-}
-
-impl Listing {
-    /// Returns a name up to the end of its first separator after the prefix.
-    pub fn folder_of<'a>(&self, name: &'a str) -> Option<&'a str> {
-        let separator = self.separator.as_deref()?;
-        let at = name.strip_prefix(&self.prefix)?.find(separator)?;
-        Some(&name[..self.prefix.len() + at + separator.len()])
-    }
 }
 
 impl Selection {
@@ -49,14 +31,9 @@ impl Selection {
         self.keys.extend(Folder::OF_ENTRY.map(|folder| folder.key(name)));
     }
 
-    pub fn add_tree(&mut self, tree: &str) {
-        self.ranges.extend(Folder::OF_ENTRY.map(|folder| folder.key(tree)));
-    }
-
-    /// Adds the names of a tree. Its locks are read too, because an ended session can delete a name.
-    pub fn add_listing(&mut self, listing: Listing) {
-        self.ranges.push(Folder::Locks.key(&listing.prefix));
-        self.listing = Some(listing);
+    /// Adds the locks below a prefix, so that those of ended sessions are released before its keys are listed or deleted.
+    pub fn add_locks(&mut self, prefix: &str) {
+        self.ranges.push(Folder::Locks.key(prefix));
     }
 }
 
@@ -93,10 +70,7 @@ impl Snapshot {
         let mut loader = Loader { client, bytes_max, snapshot: Self { revision, ..Self::default() } };
         loader.read_keys(&selection.keys).await?;
         for prefix in &selection.ranges {
-            loader.read_prefix(prefix, None).await?;
-        }
-        if let Some(listing) = &selection.listing {
-            loader.read_prefix(&listing.prefix, Some(listing)).await?;
+            loader.read_prefix(prefix).await?;
         }
 
         let snapshot = &loader.snapshot;
@@ -128,11 +102,6 @@ impl Snapshot {
     pub fn entry(&self, name: &str) -> Option<Entry> {
         let value = self.record(Folder::Values, name)?;
         Some(Entry::assemble(name, value, |key| self.records.get(key)))
-    }
-
-    /// Returns the names of the values with a prefix, in order.
-    pub fn names<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = &'a String> {
-        below(&self.records, prefix).map(|(name, _)| name).filter(|name| !is_reserved(name.as_bytes()))
     }
 
     pub fn session(&self, id: &str) -> Option<Session> {
@@ -187,20 +156,19 @@ impl Loader<'_> {
         Ok(())
     }
 
-    async fn read_prefix(&mut self, prefix: &str, listing: Option<&Listing>) -> Result<(), LoadError> {
+    async fn read_prefix(&mut self, prefix: &str) -> Result<(), LoadError> {
         for range in ranges_around(prefix, std::iter::empty()) {
-            self.read_range(&range, listing).await?;
+            self.read_range(&range).await?;
         }
         Ok(())
     }
 
-    async fn read_range(&mut self, range: &Keys, listing: Option<&Listing>) -> Result<(), LoadError> {
+    async fn read_range(&mut self, range: &Keys) -> Result<(), LoadError> {
         let (mut start, end) = range.bounds();
         let mut page_keys = FIRST_PAGE_KEYS;
         loop {
             let options = GetOptions {
                 revision: self.snapshot.revision,
-                keys_only: listing.is_some(),
                 limit: page_keys as i64,
                 ..GetOptions::default()
             };
@@ -209,20 +177,9 @@ impl Loader<'_> {
             self.pin(page.header.revision);
 
             let mut page_bytes = 0;
-            for mut record in page.kvs {
+            for record in page.kvs {
                 page_bytes += record_bytes(&record);
-                if record.key < start {
-                    continue;
-                }
-
-                // The other keys of a folder add no name to a listing.
-                let folder = Folder::Values.name(&record.key).and_then(|name| listing?.folder_of(name));
-                start = match folder {
-                    Some(folder) => Keys::prefix(folder).bounds().1,
-                    None => [&record.key[..], b"\0"].concat().into(),
-                };
-                // A slice would keep the skipped keys of its page in memory.
-                record.key = record.key.to_vec().into();
+                start = [&record.key[..], b"\0"].concat().into();
                 self.keep(record)?;
             }
 
