@@ -358,8 +358,14 @@ def test_two_agents_fill_an_outside_node_and_one_request_removes_it(stage):
         return request(ports[number % 2], "/v1/catalog/register", body).status
 
     with ThreadPoolExecutor(2) as pool:
-        assert sorted(pool.map(register, range(122))) == [200] * 120 + [400] * 2
-    assert len(stage.api("/v1/catalog/node-services/db?consistent").body["Services"]) == 120
+        assert set(pool.map(register, range(140))) == {200}
+    assert len(stage.api("/v1/catalog/node-services/db?consistent").body["Services"]) == 140
+
+    revision = stage.revision()
+    put(stage, "catalog/register", outside("db", Address="10.9.9.9"))
+    assert [row["Address"] for row in stage.api("/v1/catalog/service/pg").body] == ["10.9.9.9"] * 140
+    assert stage.revision() == revision + 1
+
     put(stage, "catalog/deregister", {"Node": "db"})
     assert stage.service_names() == []
 

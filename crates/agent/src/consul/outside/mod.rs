@@ -8,13 +8,15 @@ mod node;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use folkmoot_client::embedding::{is_over_limit, limit_reads};
 use folkmoot_client::recipes::registry::Instance;
-use folkmoot_client::{Client, Compare, Delete, Get, Is, KeyValue, Put, Txn};
+use folkmoot_client::{Client, Compare, Delete, Get, Is, KeyValue, Op, OpResponse, Put, Txn, TxnResponse};
 use http::StatusCode;
 use serde_json::json;
 use tokio::time::timeout;
 
-use self::node::{INSTANCES_MAX, Node, Service};
+use self::node::{Node, Service};
+use super::nesting::nest;
 use crate::catalog::nodes::{self, AGENT_RECORD, OUTSIDE_RECORD};
 use crate::catalog::{Namespace, View};
 use crate::definition::outside::{Change, Request};
@@ -27,12 +29,16 @@ use crate::metrics::REFUSED_REGISTRATIONS;
 const INSTANCES: &str = "instances";
 const BYTES: &str = "bytes";
 const OWNER: &str = "owner";
-/// Limit of the records of one node.
-const NODE_BYTES_MAX: usize = 512 << 10;
-/// Records in one read. Other clients can have made them large.
-const READS_MAX: usize = 8;
-/// Limit of the keys that a request reads: those that the record lists, and those in the view.
-const CANDIDATES_MAX: usize = 2 * INSTANCES_MAX;
+/// Limit of the records of one node. A change can rewrite them all, in one request to the store.
+const NODE_BYTES_MAX: usize = 1 << 20;
+/// A request names each key in a condition and in a write.
+const KEY_COPIES: usize = 2;
+/// Records in one read.
+const READS_MAX: usize = 64;
+/// Limit of the keys that a request reads: those that the record lists, and those in the view. A full node has fewer.
+const CANDIDATES_MAX: usize = 4000;
+/// The conditions that guard a whole transaction. More would leave no room for the writes of a full node.
+const CONDITIONS_MAX: usize = 64;
 /// Limit for all attempts of a request, and then for its change to appear in the views.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(7);
 const VIEW_TIMEOUT: Duration = Duration::from_secs(2);
@@ -73,6 +79,50 @@ fn encode(namespace: &Namespace, mut record: Instance) -> Result<(String, String
     record.check_for_group()?;
     let value = json!({"Op": 0, "Addr": record.addr(), "Metadata": record});
     Ok((key(namespace, &record.service, &record.id), value.to_string()))
+}
+
+fn too_large() -> Error {
+    Error::invalid(format!(
+        "outside node too large, divide its instances among several nodes or shorten their ids limit_bytes={NODE_BYTES_MAX}"
+    ))
+}
+
+fn enlarged() -> Error {
+    Error::internal("another client has enlarged the records of the node, delete them in the store")
+}
+
+/// Returns the transaction that writes the `changed` keys. `own` is the key of the node's record.
+///
+/// Every change rewrites that record, so its revision orders the requests of all agents. The conditions on instances
+/// only guard against other clients, such as an operator's drain. Those that don't fit guard just their own write.
+fn transaction(own: &String, changed: &[String], old: &BTreeMap<String, KeyValue>, new: &Records) -> Txn {
+    let unchanged = |key: &String| {
+        Compare::mod_revision(key.clone(), Is::Equal, old.get(key).map_or(0, |kv| kv.mod_revision))
+    };
+    let write = |key: &String| match new.get(key) {
+        Some(value) => Op::from(Put::new(key, value)),
+        None => Op::from(Delete::new(key.clone())),
+    };
+
+    let mut conditions = vec![unchanged(own)];
+    let mut writes = Vec::from_iter((!changed.is_empty()).then(|| write(own)));
+    for key in changed.iter().filter(|key| *key != own) {
+        if conditions.len() < CONDITIONS_MAX {
+            conditions.push(unchanged(key));
+            writes.push(write(key));
+        } else {
+            writes.push(Txn::new().when(unchanged(key)).and_then(write(key)).into());
+        }
+    }
+    nest(conditions, writes)
+}
+
+fn is_fully_applied(response: &TxnResponse) -> bool {
+    let is_applied = |response: &OpResponse| match response {
+        OpResponse::Txn(nested) => is_fully_applied(nested),
+        _ => true,
+    };
+    response.succeeded && response.responses.iter().all(is_applied)
 }
 
 impl Writer<'_> {
@@ -117,23 +167,11 @@ impl Writer<'_> {
         let is_changed =
             |key: &&String| old.get(*key).map(|kv| &kv.value[..]) != new.get(*key).map(String::as_bytes);
         let added = new.keys().filter(|key| !old.contains_key(*key));
-        let changed: Vec<_> = old.keys().chain(added.clone()).filter(is_changed).cloned().collect();
+        let changed: Vec<_> = added.clone().chain(old.keys()).filter(is_changed).cloned().collect();
 
-        let mut txn = Txn::new();
-        for (key, kv) in &old {
-            txn = txn.when(Compare::mod_revision(key.clone(), Is::Equal, kv.mod_revision));
-        }
-        for key in added {
-            txn = txn.when(Compare::absent(key.clone()));
-            if key.starts_with(self.services.layout.prefix()) {
-                txn = txn.or_else(Get::new(key.clone()));
-            }
-        }
-        for key in &changed {
-            txn = match new.get(key) {
-                Some(value) => txn.and_then(Put::new(key, value)),
-                None => txn.and_then(Delete::new(key.clone())),
-            };
+        let mut txn = transaction(&key(self.nodes, &name, OUTSIDE_RECORD), &changed, &old, &new);
+        for key in added.filter(|key| key.starts_with(self.services.layout.prefix())) {
+            txn = txn.or_else(Get::new(key.clone()));
         }
 
         let response = self.client.commit(txn).await.map_err(|error| match Error::from(error) {
@@ -146,12 +184,14 @@ impl Writer<'_> {
             let text = format!("a running process has registered this instance key={:?}", kv.key_text());
             return Err(Error::new(StatusCode::CONFLICT, text));
         }
-        Ok(response.succeeded.then_some((response.header.revision, changed)))
+        Ok(is_fully_applied(&response).then_some((response.header.revision, changed)))
     }
 
     async fn get(&self, keys: &[String]) -> Result<Vec<Option<KeyValue>>> {
         let txn = keys.iter().fold(Txn::new(), |txn, key| txn.and_then(Get::new(key.clone())));
-        let response = self.client.commit(txn).await?;
+        let response = limit_reads(2 * NODE_BYTES_MAX, self.client.commit(txn)).await;
+        let response =
+            response.map_err(|error| if is_over_limit(&error) { enlarged() } else { error.into() })?;
         Ok((0..keys.len()).map(|at| response.get(at)?.first().cloned()).collect())
     }
 
@@ -198,7 +238,7 @@ impl Writer<'_> {
         let named = registration
             .and_then(|new| new.service.as_ref())
             .map(|new| (&new.instance.id, &new.instance.service));
-        for (id, service) in listed.iter().flatten().take(INSTANCES_MAX).chain(named) {
+        for (id, service) in listed.iter().flatten().take(CANDIDATES_MAX).chain(named) {
             candidates.insert(key(self.services, service, &record_id(id, &stored.node.name)), id.clone());
         }
         if candidates.len() > CANDIDATES_MAX {
@@ -254,9 +294,7 @@ impl Writer<'_> {
                 bytes += kv.value.len();
                 // A drain adds some bytes, and must not make a full node unreadable.
                 if bytes > 2 * NODE_BYTES_MAX {
-                    let text =
-                        "another client has enlarged the records of the node, delete them in the store";
-                    return Err(Error::internal(format!("{text} key={:?}", kv.key_text())));
+                    return Err(enlarged());
                 }
                 if let Some(record) = self.services.layout.read(&kv) {
                     stored.node.recover_from(&record);
@@ -280,16 +318,22 @@ impl Writer<'_> {
         let listed: BTreeMap<_, _> = node.services.iter().map(|(id, service)| (id, service.name())).collect();
         let own = nodes::record(&node.name, &node.address, &node.details)
             .attr(INSTANCES, json!(listed).to_string());
-        let bytes = json!(own).to_string().len() + records.values().map(String::len).sum::<usize>();
-        records.extend([encode(self.nodes, own.attr(BYTES, bytes.to_string()).attr(OWNER, &self.owner))?]);
+        let instance_bytes: usize =
+            records.iter().map(|(key, value)| KEY_COPIES * key.len() + value.len()).sum();
+        let bytes = json!(own).to_string().len() + instance_bytes;
+
+        // The list of instances must fit into one record.
+        let own = own.attr(BYTES, bytes.to_string()).attr(OWNER, &self.owner);
+        records
+            .extend([encode(self.nodes, own)
+                .map_err(|error| if listed.is_empty() { error } else { too_large() })?]);
         Ok((records, bytes))
     }
 
     /// Fails if a node grows to `bytes`, and its owner would then hold more than it leaves free.
     fn admit(&self, name: &str, bytes: usize) -> Result<()> {
         if bytes > NODE_BYTES_MAX {
-            let text = format!("outside node too large, divide its instances limit_bytes={NODE_BYTES_MAX}");
-            return Err(Error::invalid(text));
+            return Err(too_large());
         }
 
         let view = self.nodes.view.borrow();

@@ -9,9 +9,6 @@ use crate::details::{Details, NodeDetails, ServiceDetails, StatedCheck};
 use crate::error::{Error, Result};
 use crate::local::{Authorize, record_id};
 
-/// A change of a node rewrites all its instances in one transaction, which has at most 128 operations.
-pub const INSTANCES_MAX: usize = 120;
-
 #[derive(Default)]
 pub struct Node {
     pub name: String,
@@ -93,11 +90,6 @@ impl Node {
                 service.instance.since_ms = old.instance.since_ms;
             }
             self.services.insert(id.clone(), service);
-        }
-        if self.services.len() > INSTANCES_MAX {
-            let text =
-                format!("too many instances on one outside node, use another node limit={INSTANCES_MAX}");
-            return Err(Error::invalid(text));
         }
 
         for (instance, check) in &new.checks {
