@@ -30,11 +30,8 @@ pub fn check_call(
     if node.status().cluster_version().is_empty() {
         return Err(status(Error::NotCapable));
     }
-    // A placeholder has neither data nor the users to check a permission.
-    let may_have_placeholder =
-        node.disk().damage().started_on_placeholder && !node.status().accepts_clients();
     let only_reports = method == Some(Method::Status) || service == ServiceName::Health;
-    if !service.is_for_operators() || (may_have_placeholder && !only_reports) {
+    if !service.is_for_operators() || (!only_reports && may_lack_users(node)) {
         check_in_service(node, metadata)?;
     }
     if node.status().learner() && !method.is_some_and(Method::is_served_by_learners) {
@@ -54,6 +51,17 @@ pub fn check_call(
         return Err(status(Error::NoLeader));
     }
     Ok(())
+}
+
+/// Returns whether a starting member may not be able to check permissions yet: it runs on a placeholder, or has yet to
+/// enable the authentication that its settings ask for.
+fn may_lack_users(node: &NodeHandle) -> bool {
+    if node.status().accepts_clients() {
+        return false;
+    }
+    let config = &node.settings().config;
+    let needs_login = config.auth_file.is_some() || config.root_password.is_some();
+    node.disk().damage().started_on_placeholder || (needs_login && !node.authenticator().is_enabled())
 }
 
 /// Returns whether a call is accepted while a new leader is being elected.

@@ -43,6 +43,7 @@ use sha2::{Digest as _, Sha256};
 use tokio::sync::watch;
 
 use crate::config::Config;
+pub use crate::config::Secret;
 use crate::limits::{Client, Owner};
 use crate::wire::CallError;
 
@@ -56,7 +57,7 @@ pub use options::AuthTokenError;
 #[doc(hidden)]
 pub use options::JwtOptions;
 use options::{TokenOptions, parse};
-pub use passwords::{PASSWORD_BYTES_MAX, Passwords, Secret};
+pub use passwords::{PASSWORD_BYTES_MAX, Passwords};
 use token_expiry::TokenExpiries;
 use tokens::Tokens;
 pub use tokens::{LoginTerms, Replica, now_ms};

@@ -5,7 +5,6 @@
 //! that address are temporarily blocked. A repeated one is not a guess, but a client whose password file is late.
 
 use std::collections::{HashMap, HashSet};
-use std::fmt;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -14,11 +13,10 @@ use folkmoot_core::auth::PasswordHash;
 use folkmoot_core::error::Error;
 use parking_lot::Mutex;
 use sha2::{Digest as _, Sha256};
-use zeroize::Zeroizing;
 
 use super::idle::preferably_when_idle;
 use super::login_queue::{LoginQueue, too_many};
-use crate::config::ClientLimits;
+use crate::config::{ClientLimits, Secret};
 use crate::limits::{Limit, network_of};
 
 /// Capacity of the caches of right and of wrong passwords.
@@ -38,28 +36,6 @@ const IDLE_ROUND_MICROS: u64 = 200;
 
 /// Longest password that bcrypt hashes completely.
 pub const PASSWORD_BYTES_MAX: usize = 72;
-
-/// A password. Its memory is overwritten when it is dropped, and it has no readable `Debug` output.
-#[derive(Clone)]
-pub struct Secret(Arc<Zeroizing<String>>);
-
-impl Secret {
-    /// Takes ownership of a password.
-    pub fn new(password: String) -> Self {
-        Self(Arc::new(Zeroizing::new(password)))
-    }
-
-    /// Returns the password, which must not reach a log or an error.
-    pub fn expose(&self) -> &str {
-        &self.0
-    }
-}
-
-impl fmt::Debug for Secret {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Secret(..)")
-    }
-}
 
 /// Hashes and checks passwords.
 pub struct Passwords {
@@ -99,12 +75,12 @@ impl Passwords {
     /// # Errors
     /// `PasswordTooLong` if the password exceeds 72 bytes, or `TooManyRequests` if the hashing queue is full.
     pub async fn hash(&self, password: Secret) -> Result<String, Error> {
-        if password.0.len() > PASSWORD_BYTES_MAX {
+        if password.expose().len() > PASSWORD_BYTES_MAX {
             return Err(Error::PasswordTooLong);
         }
 
         let cost = self.cost;
-        let hashed = self.queue.run(move || bcrypt::hash(password.0.as_bytes(), cost)).await?;
+        let hashed = self.queue.run(move || bcrypt::hash(password.expose().as_bytes(), cost)).await?;
         hashed.map_err(|_| Error::PasswordTooLong)
     }
 
@@ -181,7 +157,7 @@ impl Passwords {
     fn fingerprint(&self, user: &str, password: &Secret, hash: &PasswordHash) -> [u8; 32] {
         let mut digest = Sha256::new();
         digest.update(self.key);
-        for part in [user.as_bytes(), &hash.0, password.0.as_bytes()] {
+        for part in [user.as_bytes(), &hash.0, password.expose().as_bytes()] {
             digest.update((part.len() as u64).to_le_bytes());
             digest.update(part);
         }
@@ -201,10 +177,10 @@ fn remember(cache: &Mutex<HashSet<CheckedPassword>>, password: CheckedPassword) 
 /// Verifies a password with bcrypt. Without a hash, it fails in the same time as the check for a user that exists.
 fn matches_hash(password: &Secret, hash: Option<&str>, cost: u32) -> bool {
     let Some(hash) = hash else {
-        let _ = std::hint::black_box(bcrypt::hash(password.0.as_bytes(), cost));
+        let _ = std::hint::black_box(bcrypt::hash(password.expose().as_bytes(), cost));
         return false;
     };
-    bcrypt::verify(password.0.as_bytes(), hash).unwrap_or(false)
+    bcrypt::verify(password.expose().as_bytes(), hash).unwrap_or(false)
 }
 
 /// The address and user that failed logins are counted under.

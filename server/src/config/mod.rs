@@ -14,6 +14,7 @@ pub(crate) mod identity;
 mod initial_cluster;
 mod listeners;
 mod log_rotation;
+mod password;
 pub mod problems;
 mod traces;
 mod url;
@@ -35,6 +36,7 @@ pub use folkmoot_core::mvcc::quota::Quota;
 pub use gates::{FeatureGates, Gate, parse_bool};
 pub use initial_cluster::{InitialCluster, InitialMember};
 pub use log_rotation::LogRotation;
+pub use password::{Password, Secret};
 pub use traces::Tracing;
 pub use url::{Scheme, ServiceUrl, UrlError};
 pub(crate) use validate::STREAM_OUTPUTS;
@@ -205,6 +207,8 @@ pub struct Config {
     pub bcrypt_cost: u32,
     /// `--auth-file`: users that exist, with authentication enabled, before this member accepts clients.
     pub auth_file: Option<PathBuf>,
+    /// `ETCD_ROOT_PASSWORD`: short for an `auth_file` whose only user is root.
+    pub root_password: Option<Password>,
     /// `--issuers-file`: issuers whose tokens serve as passwords.
     pub issuers_file: Option<PathBuf>,
     /// `--audit-log`: file that records one line per authorization decision. `None` disables the audit log.
@@ -315,6 +319,7 @@ impl Default for Config {
             auth_token_ttl: Duration::from_secs(300),
             bcrypt_cost: 10,
             auth_file: None,
+            root_password: None,
             issuers_file: None,
             audit_log: None,
             listen_client_http_urls: Vec::new(),

@@ -1,4 +1,5 @@
 //! `--auth-file`: users that exist, with authentication enabled, before a member accepts its first client.
+//! `ETCD_ROOT_PASSWORD` stands for a file whose only user is root.
 //!
 //! Each start proposes only the changes that the cluster lacks. So members may start together, and a start completes the
 //! work of one that has crashed. Passwords of existing users, other users and other roles never change.
@@ -23,7 +24,7 @@ use zeroize::Zeroizing;
 
 use crate::api::prefix_end;
 use crate::auth::{PASSWORD_BYTES_MAX, Secret};
-use crate::config::ConfigError;
+use crate::config::{Config, ConfigError, Password};
 use crate::member::NodeHandle;
 use crate::wire::CallError;
 
@@ -55,12 +56,34 @@ pub struct AuthFile {
 }
 
 impl AuthFile {
+    /// Returns the users that `config` asks for, if any.
+    ///
+    /// # Errors
+    /// As [`Self::load`], or the root password is invalid or given twice.
+    pub fn of(config: &Config) -> Result<Option<Self>, ConfigError> {
+        let password = match &config.root_password {
+            None => return config.auth_file.as_deref().map(Self::load).transpose(),
+            Some(_) if config.auth_file.is_some() => {
+                Err("--auth-file sets it too: use one of them".to_owned())
+            }
+            Some(Password::Text(text)) => checked_password(text.expose()),
+            // The path is left out, in case someone has put the password itself there.
+            Some(Password::File(path)) => {
+                read_password(path).map_err(|reason| format!("{reason}; variable=ETCD_ROOT_PASSWORD_FILE"))
+            }
+        };
+        let password =
+            password.map_err(|reason| ConfigError(format!("cannot use the root password: {reason}")))?;
+        Ok(Some(Self { users: vec![User { name: ROOT.to_owned(), password, permissions: Vec::new() }] }))
+    }
+
     /// Reads the file, and the passwords that it names.
     ///
     /// # Errors
     /// A file is unreadable or invalid. The error repeats no value, which could be a password.
     pub fn load(path: &Path) -> Result<Self, ConfigError> {
-        let entries: BTreeMap<String, Entry> = serde_json::from_str(&read(path)?).map_err(|error| {
+        let text = read(path).map_err(|reason| invalid(path, &reason))?;
+        let entries: BTreeMap<String, Entry> = serde_json::from_str(&text).map_err(|error| {
             let form = r#"{"USER": {"password-file": "FILE", "read": ["PREFIX"], "readwrite": ["PREFIX"]}}"#;
             invalid(path, &format!("expected {form}; line={} column={}", error.line(), error.column()))
         })?;
@@ -79,12 +102,16 @@ impl AuthFile {
     pub async fn apply(&self, node: &NodeHandle) -> Result<(), String> {
         let lacks_password = node.authenticator().load().user(ROOT).is_some_and(|root| root.no_password);
         if lacks_password && !node.authenticator().is_enabled() {
-            return Err("cannot use --auth-file: the user root exists without a password; start without the flag, and \
-                        run `user delete root`, or `auth enable` if root has a certificate".into());
+            return Err(
+                "cannot enable authentication: the user root exists without a password; start without \
+                        --auth-file or ETCD_ROOT_PASSWORD, and run `user delete root`, or `auth enable` if \
+                        root has a certificate"
+                    .into(),
+            );
         }
 
         while let Err(error) = self.try_apply(node).await {
-            tracing::warn!(?error, "cannot apply --auth-file, retrying");
+            tracing::warn!(?error, "cannot set up authentication, retrying");
             tokio::time::sleep(RETRY_PAUSE).await;
         }
         Ok(())
@@ -97,7 +124,7 @@ impl AuthFile {
         }
         if !node.authenticator().is_enabled() {
             propose(node, Kind::AuthEnable, pb::AuthEnableRequest {}).await?;
-            tracing::info!("enabled authentication for --auth-file");
+            tracing::info!("enabled authentication before accepting clients");
         }
         Ok(())
     }
@@ -125,13 +152,9 @@ impl User {
             range_end: prefix_end(prefix.as_bytes()),
         });
 
-        let text = read(&entry.password_file)?;
-        let password = text.trim_end_matches(['\r', '\n']);
-        if !(1..=PASSWORD_BYTES_MAX).contains(&password.len()) {
-            let reason = format!("a password must have 1 to {PASSWORD_BYTES_MAX} bytes");
-            return Err(invalid(&entry.password_file, &reason));
-        }
-        Ok(Self { name, password: Secret::new(password.to_owned()), permissions: permissions.collect() })
+        let file = &entry.password_file;
+        let password = read_password(file).map_err(|reason| invalid(file, &reason))?;
+        Ok(Self { name, password, permissions: permissions.collect() })
     }
 
     /// Proposes the parts that the cluster lacks: the user's role, its permissions, the user, and the grant of the
@@ -192,13 +215,24 @@ async fn propose(node: &NodeHandle, kind: Kind, request: impl prost::Message) ->
     }
 }
 
-fn read(path: &Path) -> Result<Zeroizing<String>, ConfigError> {
+fn read_password(path: &Path) -> Result<Secret, String> {
+    checked_password(read(path)?.trim_end_matches(['\r', '\n']))
+}
+
+fn checked_password(password: &str) -> Result<Secret, String> {
+    if !(1..=PASSWORD_BYTES_MAX).contains(&password.len()) {
+        return Err(format!("a password must have 1 to {PASSWORD_BYTES_MAX} bytes"));
+    }
+    Ok(Secret::new(password.to_owned()))
+}
+
+fn read(path: &Path) -> Result<Zeroizing<String>, String> {
     let mut text = Zeroizing::new(String::new());
     let length = File::open(path)
         .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_string(&mut text))
-        .map_err(|error| invalid(path, &error.to_string()))?;
+        .map_err(|error| error.to_string())?;
     if length as u64 > FILE_BYTES_MAX {
-        return Err(invalid(path, &format!("the file exceeds {FILE_BYTES_MAX} bytes")));
+        return Err(format!("the file exceeds {FILE_BYTES_MAX} bytes"));
     }
     Ok(text)
 }

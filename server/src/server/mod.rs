@@ -109,7 +109,7 @@ impl Server {
     fn start_once(config: Config, unreadable: Option<&Unreadable>) -> Result<Self, StartError> {
         let mut settings = config.validate()?;
         log_settings(&settings);
-        let auth_file = config.auth_file.as_deref().map(AuthFile::load).transpose()?;
+        let auth_file = AuthFile::of(&config)?;
         let issuers =
             config.issuers_file.as_deref().map(|path| Issuer::load_all(path, &config)).transpose()?;
         let backups = Schedule::new(&config.backups)?;

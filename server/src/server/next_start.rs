@@ -16,7 +16,7 @@ use super::auth_file::AuthFile;
 use crate::auth::issuers::Issuer;
 use crate::auth::{Jwt, JwtOptions};
 use crate::backup::{self, KeyDigest};
-use crate::config::{Config, ConfigFile, STREAM_OUTPUTS, ServiceUrl, Settings};
+use crate::config::{Config, ConfigFile, Password, STREAM_OUTPUTS, ServiceUrl, Settings};
 use crate::counters::NextStart;
 use crate::member::{NodeHandle, spawn_thread};
 
@@ -55,6 +55,9 @@ fn check_inputs(
     }
     if let Some(path) = &config.auth_file {
         results.record("--auth-file", || loads(path, AuthFile::load));
+    }
+    if let Some(Password::File(path)) = &config.root_password {
+        results.record("ETCD_ROOT_PASSWORD_FILE", || loads(path, |_| AuthFile::of(config)));
     }
     if let Some(path) = &config.issuers_file {
         results.record("--issuers-file", || loads(path, |path| Issuer::load_all(path, config)));

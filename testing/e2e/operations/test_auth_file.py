@@ -3,7 +3,7 @@
 import json
 
 import pytest
-from harness import until
+from harness import ErrorResponse, start_all, until
 
 PASSWORD = "first-secret"
 USER = {"password-file": "password"}
@@ -44,6 +44,25 @@ def test_a_start_completes_the_users_and_updates_their_prefixes_but_keeps_passwo
     for line in "put a/key other", "get b/key":
         assert "permission denied" in member.run(f"--user=agent:{PASSWORD}", *line.split(), fails=True)
     member.run("--user=root:kept", "user", "list")
+
+
+@pytest.mark.nightly
+def test_a_member_that_cannot_enable_authentication_yet_gives_no_snapshot(site):
+    member, *_ = start_all(site.cluster())
+    member.stop()
+    # With a nearly full disk, a member opens its port before it has caught up, to send its clients away.
+    disk = site.folder / "disk"
+    disk.mkdir()
+    fill = "fallocate -l $(($(df --output=avail disk | tail -1) - 32768))K disk/filler"
+    inner = f'mount -t tmpfs -o size=512m none disk && cp -a {member.name} disk/data && {fill} && exec "$0" "$@"'
+    member.program = ["unshare", "-rm", "sh", "-c", inner, site.folkmoot]
+    member.data_dir = disk / "data"
+
+    member.launch(*flags(site, {"root": USER})).ready(lambda: member.call("maintenance/status"))
+
+    # It may have enabled authentication just before it noticed the disk.
+    with pytest.raises(ErrorResponse, match="disk is full|user name is empty"):
+        member.request("/v3/maintenance/snapshot", "{}")
 
 
 def test_a_root_without_a_password_does_not_lock_the_operator_out(site):
