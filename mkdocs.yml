@@ -35,6 +35,7 @@ nav:
       - Evaluate it:
           - Comparison with other stores: comparison.md
           - Can you trust it?: trust.md
+          - Real programs under faults: programs-under-faults.md
   - Guides:
       - Discover services:
           - Register and call a service: discovery.md
@@ -64,7 +65,9 @@ nav:
           - The Helm chart: chart.md
           - Start a cluster: cluster.md
           - Move from etcd, and back: migration.md
+          - Replace etcd's image: from-etcd-image.md
           - Move from Consul: from-consul.md
+          - Move from Nacos or Eureka: from-nacos-eureka.md
           - Check a cluster: inspect.md
           - Find silent damage: scrub.md
           - Be on call: on-call.md
@@ -86,6 +89,7 @@ nav:
           - nginx: gateways/nginx.md
           - Caddy: gateways/caddy.md
           - Traefik: gateways/traefik.md
+          - APISIX: gateways/apisix.md
           - Fabio: gateways/fabio.md
           - Spring Cloud: gateways/spring.md
           - Envoy: gateways/envoy.md

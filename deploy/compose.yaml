@@ -5,6 +5,7 @@ name: folkmoot
 x-member: &member
   image: ${FOLKMOOT_IMAGE:-folkmoot}
   restart: unless-stopped
+  user: "65532:65532"
   read_only: true
   cap_drop: [ALL]
   security_opt: [no-new-privileges]

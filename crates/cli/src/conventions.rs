@@ -4,7 +4,7 @@
 //! has with the real tool in version 3.7, because scripts depend on them. Under its own name, the binary is stricter.
 //! `testing/compat/tools.py` compares it with the real tools, and lists the differences that remain.
 
-use std::ffi::OsStr;
+use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 use std::time::Duration;
@@ -139,10 +139,26 @@ pub struct Conventions {
     pub has_etcd_server_defaults: bool,
 }
 
+/// Returns the command line of this process, starting with the program that it stands in for.
+///
+/// The image's entry point is `folkmoot`, so a container's command `etcd --name a` arrives as `folkmoot etcd --name a`.
+pub fn arguments() -> Vec<OsString> {
+    let mut words: Vec<OsString> = std::env::args_os().collect();
+    if let [program, first, ..] = words.as_slice() {
+        // A flag can end like a program's path, as `--data-dir=/var/lib/etcd` does.
+        let is_flag = first.as_encoded_bytes().starts_with(b"-");
+        let is_program = Invocation::of(first) != Invocation::Folkmoot || first == "folkmoot";
+        if Invocation::of(program) == Invocation::Folkmoot && is_program && !is_flag {
+            words.remove(0);
+        }
+    }
+    words
+}
+
 /// Returns the conventions of this process.
 pub fn conventions() -> &'static Conventions {
     static CONVENTIONS: LazyLock<Conventions> = LazyLock::new(|| {
-        let program = std::env::args_os().next().unwrap_or_default();
+        let program = arguments().into_iter().next().unwrap_or_default();
         Conventions::of(Invocation::of(&program))
     });
     &CONVENTIONS

@@ -56,7 +56,7 @@ fn main() -> ExitCode {
         folkmoot_server::pretend_next_format();
     }
 
-    match run(env::args_os().collect()) {
+    match run(conventions::arguments()) {
         Ok(()) => {
             output::stderr::flush_briefly();
             ExitCode::SUCCESS

@@ -33,6 +33,22 @@ pub fn lock_memory() -> io::Result<()> {
     Err(io::Error::new(io::ErrorKind::Unsupported, "supported on Linux only"))
 }
 
+/// Switches to `user` for good if this process runs as root. Its groups stay the same.
+pub fn drop_root(user: u32) -> io::Result<()> {
+    if !rustix::process::geteuid().is_root() {
+        return Ok(());
+    }
+    // SAFETY: the call takes no pointer. Unlike the bare system call, it applies to all threads.
+    if unsafe { libc::setuid(user) } != 0 {
+        return Err(io::Error::last_os_error());
+    }
+
+    // Otherwise the files in `/proc/self` would still belong to root.
+    #[cfg(target_os = "linux")]
+    rustix::process::set_dumpable_behavior(rustix::process::DumpableBehavior::Dumpable)?;
+    Ok(())
+}
+
 /// Returns the path of this binary. On Linux it stays valid when an upgrade replaces the file.
 pub fn own_program() -> io::Result<PathBuf> {
     if cfg!(target_os = "linux") { Ok("/proc/self/exe".into()) } else { std::env::current_exe() }

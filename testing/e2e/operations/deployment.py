@@ -6,6 +6,7 @@ import functools
 import itertools
 import json
 import os
+import shlex
 import subprocess
 
 import pytest
@@ -32,6 +33,12 @@ def tool(name):
 def release(folder, *kinds):
     run(ROOT / "scripts/release", "--binary", FOLKMOOT, "--out", folder, *kinds)
     return folder
+
+
+def suggested_import(log):
+    """Returns the words of the command with which a refused start ends its log."""
+    error = json.loads(log.splitlines()[-1])["error"]
+    return shlex.split(error[error.index("folkmoot import ") :])
 
 
 class Machine:

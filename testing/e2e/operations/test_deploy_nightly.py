@@ -13,9 +13,11 @@ import time
 
 import pytest
 from harness import FOLKMOOT, ROOT, until
-from deployment import NODE, Kubernetes, isolated, release, run, tool
+from deployment import NODE, Kubernetes, isolated, release, run, suggested_import, tool
 
 BOOKWORM_GLIBC = (2, 36)
+ETCD_IMAGES = ROOT / "testing/e2e/operations/etcd_images.yaml"
+BITNAMI_USER = 1001
 STORE = "folkmoot.default.svc.cluster.local"
 MEMBERS = "folkmoot-members.default.svc.cluster.local"
 ONE_NODE = "--set=oneMemberPerNode=false,resources.requests.cpu=10m"
@@ -37,7 +39,7 @@ def programs():
 
 @pytest.fixture(scope="module")
 def image(tmp_path_factory):
-    return next(release(tmp_path_factory.mktemp("image"), "image").iterdir())
+    return next(release(tmp_path_factory.mktemp("image"), "--zstd-level=1", "image").iterdir())
 
 
 @pytest.fixture
@@ -62,12 +64,19 @@ def check_console_worker(machine):
     assert "colour" in machine.run("curl", *request, "127.0.0.1:2379/console/api/config/get")
 
 
-def test_the_image_runs_without_privileges_and_keeps_its_data(machine, image):
+def user_of(machine, container):
+    process = machine.run("podman", "inspect", "--format={{.State.Pid}}", container).strip()
+    return int(machine.run("stat", "--format=%u", f"/proc/{process}"))
+
+
+@pytest.mark.parametrize("flags, user", [("", 65532), ("--cap-drop=all --user=65532", 65532), ("--cap-drop=all", 0)])
+def test_the_image_runs_without_privileges_and_keeps_its_data(machine, image, flags, user):
     podman = functools.partial(machine.run, "podman")
-    limits = "--read-only --read-only-tmpfs=false --cap-drop=all --security-opt=no-new-privileges".split()
+    limits = f"--read-only --read-only-tmpfs=false {flags} --security-opt=no-new-privileges".split()
     start = ["run", "--detach", "--network=host", "--volume=data:/var/lib/folkmoot", *limits, load(machine, image)]
     first = podman(*start).strip()
     check_console_worker(machine)
+    assert user_of(machine, first) == user
     podman("exec", first, "etcdctl", "put", "key", "kept")
     podman("stop", "--time=60", first)
     assert podman("wait", first) == "0\n"
@@ -75,11 +84,17 @@ def test_the_image_runs_without_privileges_and_keeps_its_data(machine, image):
     assert "kept" in until(lambda: machine.run(FOLKMOOT, "get", "key"))
 
 
-def test_compose_starts_three_members_that_keep_their_data(machine, image):
+def start_compose(machine, image, file):
+    """Returns a function that runs Docker Compose on `file`, with paths relative to the site's folder."""
     machine.site.env |= {"FOLKMOOT_IMAGE": load(machine, image), "DOCKER_HOST": "unix:///run/podman.sock"}
     machine.spawn("podman", "system", "service", "--time=0", "unix:///run/podman.sock")
-    compose = functools.partial(machine.run, tool("docker-compose"), "--file", ROOT / "deploy/compose.yaml")
+    compose = functools.partial(machine.run, tool("docker-compose"), "--project-directory=.", "--file", file)
     until(lambda: compose("ps"))
+    return compose
+
+
+def test_compose_starts_three_members_that_keep_their_data(machine, image):
+    compose = start_compose(machine, image, ROOT / "deploy/compose.yaml")
     compose("up", "--detach")
     until(lambda: machine.run(FOLKMOOT, "put", "key", "kept"))
     machine.run("podman", "healthcheck", "run", "folkmoot-m1-1")
@@ -88,6 +103,60 @@ def test_compose_starts_three_members_that_keep_their_data(machine, image):
     compose("up", "--detach")
     for port in 2379, 22379, 32379:
         assert "kept" in until(lambda: machine.run(FOLKMOOT, f"--endpoints=127.0.0.1:{port}", "get", "key"))
+
+
+def start_service(machine, compose, service):
+    """Starts a service of ETCD_IMAGES. Once it's healthy, returns a function that runs etcdctl in another container."""
+    compose("up", "--detach", service)
+    until(lambda: machine.run("podman", "healthcheck", "run", f"moved-{service}-1") == "")
+    client = ["podman", "run", "--rm", "--network=moved_default", machine.site.env["FOLKMOOT_IMAGE"]]
+    return functools.partial(machine.run, *client, "etcdctl", f"--endpoints=http://{service}:2379")
+
+
+@pytest.mark.parametrize(
+    "service, user, has_password",
+    [(service, 0, False) for service in ("command", "variables", "full-path", "entry-point", "config-file")]
+    + [(service, BITNAMI_USER, False) for service in ("defaults", "v2", "bitnami-path")]
+    + [(service, BITNAMI_USER, True) for service in ("password", "secret", "bitnami-file", "cluster")],
+)
+def test_a_service_for_an_etcd_image_is_healthy_and_keeps_its_data(machine, image, service, user, has_password):
+    urls = {"listen-client-urls": "http://0.0.0.0:2379", "advertise-client-urls": f"http://{service}:2379"}
+    machine.write("etcd.yaml", urls | {"data-dir": "/var/lib/etcd"})
+    machine.write("password", "example\n")
+    login = ["--user=root:example"] if has_password else []
+    compose = start_compose(machine, image, ETCD_IMAGES)
+
+    etcdctl = start_service(machine, compose, service)
+    etcdctl(*login, "put", "key", "kept")
+    assert user_of(machine, f"moved-{service}-1") == user
+    if has_password:
+        with pytest.raises(OSError, match="user name is empty"):
+            etcdctl("get", "key")
+
+    compose("down")
+    etcdctl = start_service(machine, compose, service)
+    assert "kept" in etcdctl(*login, "get", "key")
+
+
+@pytest.mark.parametrize("service, folder, user", [("variables", ".", 0), ("v2", "data", BITNAMI_USER)])
+def test_a_volume_from_an_etcd_image_is_refused_until_it_is_imported(machine, image, service, folder, user):
+    etcd = machine.site.member(run(ROOT / "scripts/setup", "which-etcd").strip()).start()
+    etcd.put("key", "kept")
+    etcd.stop()
+    compose = start_compose(machine, image, ETCD_IMAGES)
+    compose("create", service)
+    volume = machine.run("podman", "volume", "inspect", "--format={{.Mountpoint}}", "moved_data").strip()
+    machine.run("cp", "--archive", "--no-target-directory", etcd.data_dir, f"{volume}/{folder}")
+    machine.run("chown", "--recursive", user, volume)
+
+    compose("up", "--detach", service)
+    assert machine.run("podman", "wait", f"moved-{service}-1") == "1\n"
+    command = suggested_import(compose("logs", "--no-log-prefix", service).strip())
+    compose("run", "--rm", f"--user={user}", service, *command)
+
+    etcdctl = start_service(machine, compose, service)
+    assert "kept" in etcdctl("get", "key")
+    assert user_of(machine, f"moved-{service}-1") == user
 
 
 def test_the_deb_runs_under_systemd_and_never_restarts_a_member_or_deletes_its_data(machine, tmp_path):

@@ -18,12 +18,14 @@ use crate::conventions::conventions;
 use crate::failure::{EXIT_FAILURE, Failure, Result};
 use crate::os;
 
+mod container;
 mod discovery;
 mod line;
 mod settings;
 
 pub use line::is_flag;
 
+use container::Start;
 use line::Request;
 use settings::{ResolvedConfig, SETTINGS, SettingValue, check_file, choose};
 
@@ -48,6 +50,8 @@ Examples:
       --auto-compaction-retention=1h
   With backups, which it restores after the loss of its data:
     folkmoot serve --backup-to s3://backups/folkmoot --restore-if-empty
+  With authentication from the first request on:
+    ETCD_ROOT_PASSWORD_FILE=/run/secrets/root folkmoot serve
   In a container:
     ETCD_NAME=a ETCD_DATA_DIR=/data folkmoot serve";
 
@@ -104,11 +108,14 @@ pub fn run(words: Vec<OsString>, companion: Option<Companion>) -> Result<()> {
     // variable or configuration file is not.
     check_flags(&flags)?;
 
-    let environment = env::vars_os()
-        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
-        .collect();
-    let chosen = choose(flags, environment).map_err(|reason| refused(&reason))?;
+    let Start { chosen, user } =
+        container::resolve(flags, env::vars_os()).map_err(|reason| refused(&reason))?;
+    // Switch first, so that log files belong to the user who will rotate them.
+    let switched = user.map_or(Ok(()), os::drop_root);
     log::init(&chosen.config).map_err(|reason| refused(&reason))?;
+    if let Err(error) = switched {
+        tracing::warn!(%error, user, "cannot switch to the data directory's owner: set the container's user");
+    }
     log_origins(&chosen);
 
     let format = chosen.config.log_format;

@@ -9,6 +9,7 @@ use tokio::sync::{oneshot, watch};
 
 use crate::backup::{History, Repository, Target, consent};
 use crate::config::{Backups, Config, InitialCluster};
+use crate::log::shell_word;
 use crate::member::StartError;
 use crate::offline::restore::{RestoreChanges, RestoreError, restore_plan};
 
@@ -234,20 +235,11 @@ pub fn restore_command(config: &Config, cluster: &InitialCluster, history: &str)
         ("initial-cluster-token", Some(config.initial_cluster_token.clone())),
     ];
 
-    let mut command = format!("folkmoot backup restore {}", quoted(&url_of(&config.backups, history)));
+    let mut command = format!("folkmoot backup restore {}", shell_word(&url_of(&config.backups, history)));
     for (flag, value) in flags {
         if let Some(value) = value {
-            command.push_str(&format!(" --{flag} {}", quoted(&value)));
+            command.push_str(&format!(" --{flag} {}", shell_word(&value)));
         }
     }
     command
-}
-
-/// Quotes a word for a shell, unless it needs no quotes.
-fn quoted(word: &str) -> String {
-    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_./:=,".contains(&byte);
-    if !word.is_empty() && word.bytes().all(is_plain) {
-        return word.to_owned();
-    }
-    format!("'{}'", word.replace('\'', r"'\''"))
 }

@@ -43,6 +43,15 @@ pub struct ResolvedConfig {
     pub warnings: Vec<(String, String)>,
     /// Environment variables that begin with `ETCD_` or `FOLKMOOT_` but match no setting, in alphabetical order.
     pub unknown_variables: Vec<String>,
+    /// The values that `config` was built from, by flag.
+    values: HashMap<&'static str, SettingValue>,
+}
+
+impl ResolvedConfig {
+    /// Returns the value in effect for `flag` as it was written; `None` if the setting has its default.
+    pub fn value(&self, flag: &str) -> Option<&str> {
+        self.values.get(flag).map(|given| given.value.as_str())
+    }
 }
 
 /// Builds the configuration from the configuration file if one is given, and otherwise from flags and environment
@@ -60,7 +69,7 @@ pub fn choose(
     let is_file = |given: &&SettingValue| given.setting.flag == CONFIG_FILE && !given.value.is_empty();
     if let Some(file) = flags.iter().rev().chain(&variables).find(is_file) {
         let chosen = read_file(Path::new(&file.value))?;
-        return Ok(ResolvedConfig { file: Some(file.value.clone()), ..chosen });
+        return Ok(ResolvedConfig { file: Some(file.value.clone()), unknown_variables, ..chosen });
     }
 
     let chosen = apply(flags.into_iter().chain(variables).collect())?;
@@ -144,7 +153,7 @@ fn apply(values: Vec<SettingValue>) -> Result<ResolvedConfig, String> {
             warnings.push((given.source.clone(), warning));
         }
     }
-    Ok(ResolvedConfig { config, file: None, warnings, unknown_variables: Vec::new() })
+    Ok(ResolvedConfig { config, file: None, warnings, unknown_variables: Vec::new(), values: chosen })
 }
 
 /// Returns whether a flag, variable or key has the prefix that it had before etcd 3.6.

@@ -28,7 +28,7 @@ const FORMER: &str = "Former settings";
 /// Prefix that some flags had before etcd 3.6.
 const EXPERIMENTAL: &str = "experimental-";
 /// Prefixes of the environment variables.
-const VARIABLE_PREFIXES: [&str; 2] = ["ETCD_", "FOLKMOOT_"];
+pub const VARIABLE_PREFIXES: [&str; 2] = ["ETCD_", "FOLKMOOT_"];
 
 /// One setting.
 pub struct Setting {
@@ -57,7 +57,7 @@ impl Setting {
     }
 
     /// Returns the setting of an environment variable, such as `ETCD_DATA_DIR`.
-    fn find_variable(name: &str) -> Option<&'static Self> {
+    pub fn find_variable(name: &str) -> Option<&'static Self> {
         let name = VARIABLE_PREFIXES.iter().find_map(|prefix| name.strip_prefix(prefix))?;
         Self::find(&name.to_ascii_lowercase().replace('_', "-"))
     }

@@ -172,7 +172,7 @@ settings! {
             |config, text| text_into(&mut config.auto_compaction_mode, text);
         "auto-compaction-retention" "AMOUNT" "0" "History to keep: a duration, a number of hours, or a number of revisions; 0 keeps all" =>
             |config, text| text_into(&mut config.auto_compaction_retention, text);
-        "compact-near-quota" SWITCH "true, but false under the name etcd" "Near the quota or a full volume, compact the oldest history, reclaim its space, and slow down its heavy writers"
+        "compact-near-quota" SWITCH "true, but false under the name etcd outside the image" "Near the quota or a full volume, compact the oldest history, reclaim its space, and slow down its heavy writers"
             differs "not in etcd" =>
             |config, text| switch_into(config.compact_near_quota.get_or_insert_default(), text);
         "compaction-batch-limit" "N" "0" "Rows to examine per step of a compaction, fewer if they are large and clients write; 0 is 1000" =>

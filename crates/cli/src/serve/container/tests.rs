@@ -1,0 +1,167 @@
+use std::fs;
+use std::os::unix::ffi::OsStringExt as _;
+
+use folkmoot_server::Config;
+use tempfile::TempDir;
+
+use super::protection::ALLOW_OPEN;
+use super::*;
+
+/// Resolves variables of the form `A=1 B=2`.
+fn on_host(variables: &str) -> Result<Config, String> {
+    let pairs = variables.split_whitespace().map(|pair| pair.split_once('=').expect("has a value"));
+    let environment = pairs.map(|(name, value)| (OsString::from(name), OsString::from(value)));
+    resolve(Vec::new(), environment).map(|start| start.chosen.config)
+}
+
+struct Container(TempDir);
+
+impl Container {
+    fn with_volume(point: &str) -> Self {
+        let container = Self(tempfile::tempdir().expect("temp dir"));
+        container.write("proc/mounts", &format!("overlay / overlay rw 0 0\n/dev/sda /{point} ext4 rw 0 0\n"));
+        container
+    }
+
+    fn write(&self, path: &str, text: &str) {
+        let path = self.0.path().join(path);
+        fs::create_dir_all(path.parent().expect("has a parent")).expect("is created");
+        fs::write(path, text).expect("is written");
+    }
+
+    /// In `variables`, `~` stands for the container's root.
+    fn start(&self, variables: &str) -> Result<Config, String> {
+        on_host(&format!("{IMAGE_ROOT}=~ {variables}").replace('~', &self.0.path().to_string_lossy()))
+    }
+}
+
+#[test]
+fn no_combination_of_variables_that_asks_for_a_login_gives_an_open_store() {
+    let container = Container::with_volume("data");
+    container.write("etcd.yaml", "name: a");
+
+    for name in ["ETCD_ROOT_PASSWORD", "ETCD_ROOT_PASSWORD_FILE", "FOLKMOOT_ROOT_PASSWORD"] {
+        for password in [None, Some(""), Some("no")] {
+            for allow in [None, Some(""), Some("no"), Some("yse"), Some("YES")] {
+                for file in [None, Some("~/etcd.yaml")] {
+                    let pairs = [(name, password), (ALLOW_OPEN, allow), ("ETCD_CONFIG_FILE", file)];
+                    let pairs =
+                        pairs.into_iter().filter_map(|(name, value)| Some(format!("{name}={}", value?)));
+                    let variables = Vec::from_iter(pairs).join(" ");
+
+                    let has_login =
+                        container.start(&variables).ok().map(|config| config.root_password.is_some());
+
+                    let expected = match (password, allow) {
+                        (Some("no"), _) => Some(true),
+                        (_, Some("YES")) | (None, None) => Some(false),
+                        _ => None,
+                    };
+                    assert_eq!(has_login, expected, "{variables}");
+                }
+            }
+        }
+    }
+}
+
+#[test]
+fn a_password_that_is_not_text_is_refused() {
+    let variable = (OsString::from("ETCD_ROOT_PASSWORD"), OsString::from_vec(vec![0xff]));
+    assert!(resolve(Vec::new(), [variable]).expect_err("is refused").contains("UTF-8"));
+}
+
+#[test]
+fn a_variable_that_cannot_be_honoured_is_refused_by_name() {
+    let container = Container::with_volume("data");
+    container.write("etcd.yaml", "name: a");
+
+    for variable in [
+        "ETCD_CLIENT_CERT_AUTH=true",
+        "ETCD_AUTO_TLS=true",
+        "ETCD_PEER_CERT_FILE=hidden",
+        "ETCD_ENABLE_AUTH=true",
+        "ETCD_PASSWORD=hidden",
+        "ETCD_CFG_NAME=hidden",
+        "ETCD_LISTEN_CLIENT_URLS_FILE=hidden",
+        "ALLOW_NONE_AUTHENTICATION_FILE=hidden",
+        "ETCD_START_FROM_SNAPSHOT=yes",
+        "ETCD_DISASTER_RECOVERY=yes",
+    ] {
+        for file in ["", "ETCD_CONFIG_FILE=~/etcd.yaml"] {
+            let reason = container.start(&format!("{variable} {file}")).expect_err(variable);
+            let (name, _) = variable.split_once('=').expect("has a value");
+            assert!(reason.starts_with(name) && !reason.contains("hidden"), "{reason}");
+        }
+    }
+}
+
+#[test]
+fn variables_that_ask_for_nothing_more_are_accepted() {
+    let container = Container::with_volume("data");
+    container.start("ETCD_AUTO_TLS=false ETCD_ENABLE_AUTH=no ETCD_DISASTER_RECOVERY=no").expect("are off");
+    container.start("ETCD_TLS_SERVICE_HOST=10.0.0.1 FOLKMOOT_PASSWORD=a").expect("are for clients");
+    on_host("ETCD_PASSWORD=a").expect("may be for a client");
+
+    let file = "listen-client-urls: https://0.0.0.0:1\nclient-transport-security:\n  auto-tls: true";
+    container.write(BITNAMI_CONFIG_FILE, file);
+    assert!(container.start("ETCD_AUTO_TLS=1").expect("agrees with the file").client_tls.auto_tls);
+}
+
+#[test]
+fn a_bitnami_volume_needs_a_password_or_the_permission_to_have_none() {
+    let reason = Container::with_volume("bitnami/etcd").start("").expect_err("is refused");
+    assert!(reason.contains(ALLOW_OPEN), "{reason}");
+}
+
+#[test]
+fn a_member_listens_where_its_old_image_did() {
+    let container = Container::with_volume("data");
+    for (variables, url) in [
+        ("", "http://0.0.0.0:2379"),
+        ("ETCD_SERVICE_HOST=10.0.0.1 ETCD_NAME=", "http://0.0.0.0:2379"),
+        ("ETCD_NAME=a", "http://localhost:2379"),
+        ("ETCD_ROOT_PASSWORD=a ETCD_LISTEN_CLIENT_URLS=", "http://0.0.0.0:2379"),
+        ("ETCD_ROOT_PASSWORD=a ETCD_LISTEN_CLIENT_URLS=http://0.0.0.0:1", "http://0.0.0.0:1"),
+    ] {
+        assert_eq!(container.start(variables).expect(variables).listen_client_urls, [url], "{variables}");
+    }
+    assert_eq!(
+        on_host("ETCD_ROOT_PASSWORD=a").expect("is valid").listen_client_urls,
+        ["http://localhost:2379"]
+    );
+}
+
+#[test]
+fn the_data_goes_to_the_volume_unless_etcd_has_data_there() {
+    for (volume, variables, dir) in [
+        ("var/lib/folkmoot", "", "var/lib/folkmoot"),
+        ("bitnami", "", "bitnami/etcd/data"),
+        ("bitnami/etcd/data", "", "bitnami/etcd/data"),
+        ("bitnami/etcd", "ETCD_DATA_DIR=~/elsewhere", "bitnami/etcd/data"),
+        ("bitnami/etcd", "ETCD_DATA_DIR=~/bitnami/etcd", "bitnami/etcd"),
+        ("a.etcd", "ETCD_NAME=a", "a.etcd"),
+        ("data", "ETCD_DATA_DIR=data/a", "data/a"),
+    ] {
+        let container = Container::with_volume(volume);
+        let variables = format!("ETCD_ROOT_PASSWORD=a {variables}");
+        let path = container.0.path().join(dir);
+        assert_eq!(container.start(&variables).expect(volume).data_dir, path);
+
+        container.write(&format!("{dir}/member/snap/db"), "");
+        let reason = container.start(&variables).expect_err(volume);
+        assert!(reason.contains(&format!("folkmoot import {} ", path.display())), "{reason}");
+    }
+}
+
+#[test]
+fn etcd_data_on_any_other_volume_is_not_ignored() {
+    for dir in ["old data", "old data/a", "old data/a/b"] {
+        let container = Container::with_volume(r"old\040data");
+        container.write(&format!("{dir}/member/snap/db"), "");
+
+        let reason = container.start("").expect_err(dir);
+
+        let command = format!("folkmoot import '{}' ", container.0.path().join(dir).display());
+        assert!(reason.contains(&command), "{reason}");
+    }
+}

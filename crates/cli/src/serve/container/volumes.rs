@@ -1,0 +1,141 @@
+//! Finds a container's volumes, and the data that etcd has left on them.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use folkmoot_server::log::shell_word;
+use folkmoot_server::{Config, DataDir};
+
+use super::owner;
+
+/// An import goes to this folder inside etcd's data directory, which is often the only place on a volume.
+const IMPORTED: &str = "imported.folkmoot";
+const ETCD_DATABASE: &str = "member/snap/db";
+/// An import writes this file last.
+const MEMBER_META: &str = "member/meta";
+/// Where the suggested command expects a snapshot.
+const SNAPSHOT: &str = "/etcd.db";
+
+const SYSTEM_MOUNTS: [&str; 3] = ["proc", "sys", "dev"];
+/// Levels below a mount point that are searched for etcd's data. A volume at `/bitnami` has it in `etcd/data`.
+const SEARCH_DEPTH: usize = 2;
+/// Entries of each directory that are searched.
+const SEARCH_ENTRIES_MAX: usize = 256;
+
+/// The mount points of a container.
+pub struct Volumes(Vec<PathBuf>);
+
+impl Volumes {
+    /// Reads the mount table of the container whose file system starts at `root`.
+    pub fn read(root: &Path) -> Result<Self, String> {
+        let table = fs::read(root.join("proc/mounts"))
+            .map_err(|error| format!("cannot list the container's volumes: mount /proc; error={error}"))?;
+        let table = String::from_utf8_lossy(&table);
+
+        let points = table.lines().filter_map(|line| line.split(' ').nth(1)?.strip_prefix('/'));
+        let is_system = |point: &str| SYSTEM_MOUNTS.iter().any(|system| Path::new(point).starts_with(system));
+        let volumes = points.filter(|point| !point.is_empty() && !is_system(point));
+        Ok(Self(volumes.map(|point| root.join(point.replace(r"\040", " "))).collect()))
+    }
+
+    /// Returns whether `path` is on a volume.
+    pub fn contain(&self, path: &Path) -> bool {
+        self.0.iter().any(|volume| path.starts_with(volume))
+    }
+
+    /// Returns the directory to start on: the configured one, or the import inside it.
+    ///
+    /// # Errors
+    /// Starting would ignore etcd's data. The message says how to import it.
+    pub fn member_dir(&self, config: &Config) -> Result<PathBuf, String> {
+        let dir = &config.data_dir;
+        let imported = dir.join(IMPORTED);
+        // The server reports or repairs a damaged directory.
+        let is_imported = imported.exists() && DataDir::has_data(&imported).unwrap_or(true);
+        if is_imported {
+            check_import_is_current(dir, &imported)?;
+            return Ok(imported);
+        }
+
+        if has_etcd_data(dir) {
+            let advice = import_advice(config, dir);
+            return Err(format!("the data directory belongs to etcd and was left untouched: {advice}"));
+        }
+        let is_empty = matches!(DataDir::has_data(dir), Ok(false));
+        if is_empty && let Some(found) = self.0.iter().find_map(|volume| find_etcd_data(volume, SEARCH_DEPTH))
+        {
+            return Err(format!(
+                "a volume has etcd's data outside the data directory: unmount it, or set the data directory to {} and {}",
+                found.display(),
+                import_advice(config, &found)
+            ));
+        }
+        Ok(dir.clone())
+    }
+}
+
+fn has_etcd_data(dir: &Path) -> bool {
+    // One accidental start of etcd leaves an empty database in a member's directory.
+    dir.join(ETCD_DATABASE).exists() && !dir.join(MEMBER_META).exists()
+}
+
+fn find_etcd_data(dir: &Path, depth: usize) -> Option<PathBuf> {
+    if has_etcd_data(dir) {
+        return Some(dir.to_owned());
+    }
+    let depth = depth.checked_sub(1)?;
+    let mut entries = dir.read_dir().ok()?.take(SEARCH_ENTRIES_MAX).flatten();
+    entries.find_map(|entry| find_etcd_data(&entry.path(), depth))
+}
+
+/// Fails if etcd has run on `dir` since the import, as it does when someone switches back to the old image.
+fn check_import_is_current(dir: &Path, imported: &Path) -> Result<(), String> {
+    let modified = |path: PathBuf| path.metadata().and_then(|metadata| metadata.modified());
+    match (modified(dir.join(ETCD_DATABASE)), modified(imported.join(MEMBER_META))) {
+        (Ok(etcd), Ok(import)) if etcd > import => Err(format!(
+            "etcd's data has changed since it was imported: move {} away to keep Folkmoot's data, or move {} away \
+             to import again, which loses all writes to Folkmoot",
+            dir.join("member").display(),
+            imported.display()
+        )),
+        _ => Ok(()),
+    }
+}
+
+/// Says how to import etcd's directory `dir`. The text ends with the command.
+fn import_advice(config: &Config, dir: &Path) -> String {
+    let text = |path: &Path| path.display().to_string();
+    let flags = [
+        ("data-dir", text(&dir.join(IMPORTED))),
+        ("wal-dir", config.wal_dir.as_deref().map(text).unwrap_or_default()),
+        ("storage-engine", config.storage_engine.map(|engine| engine.name().to_owned()).unwrap_or_default()),
+        ("name", config.name.clone()),
+        ("initial-advertise-peer-urls", config.initial_advertise_peer_urls.join(",")),
+        ("initial-cluster", config.initial_cluster.clone()),
+        ("initial-cluster-token", config.initial_cluster_token.clone()),
+    ];
+    let flags = flags.iter().filter(|(_, value)| !value.is_empty());
+    let flags =
+        Vec::from_iter(flags.map(|(flag, value)| format!("--{flag} {}", shell_word(value)))).join(" ");
+
+    let discovers_peers = !config.discovery.srv.is_empty() || !config.discovery.endpoints.is_empty();
+    // The directories of stopped members can differ, and without its log a directory may lack the last writes.
+    let needs_snapshot = discovers_peers || config.initial_cluster.contains(',') || config.wal_dir.is_some();
+    // The member will run as the user who imported it.
+    let compose =
+        format!("docker compose run --rm --user {}", owner(&dir.join("member")).unwrap_or_default());
+    if !needs_snapshot {
+        let source = shell_word(&text(dir));
+        return format!(
+            "import it by running this command once, as with `{compose} SERVICE COMMAND`: \
+             folkmoot import {source} {flags}"
+        );
+    }
+
+    let members = if discovers_peers { " --initial-cluster NAME=URL,..." } else { "" };
+    format!(
+        "import the same snapshot for every member, because etcd and Folkmoot can't form one cluster \
+         (docs/from-etcd-image.md); save it with the old image, and run this command, as with \
+         `{compose} -v ./etcd.db:{SNAPSHOT} SERVICE COMMAND`: folkmoot import {SNAPSHOT} {flags}{members}"
+    )
+}
