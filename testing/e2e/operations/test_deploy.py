@@ -72,6 +72,21 @@ def test_the_chart_refuses_wrong_values(value, error):
         render("--set", value)
 
 
+def test_another_chart_depends_on_this_one_as_the_guide_shows(site):
+    machine = Machine(site)
+    (site.folder / "folkmoot").symlink_to(ROOT)
+    section = (ROOT / "docs/chart.md").read_text().partition("## Use it as a dependency")[2].partition("\n## ")[0]
+    for name, content in re.findall(r"```yaml\n# (\S+)\n(.*?)```", section, re.S):
+        machine.write(f"shop/{name}", content)
+
+    machine.run(tool("helm"), "dependency", "update", "shop")
+    text = machine.run(tool("helm"), "template", "shop", "shop", "--namespace=default")
+
+    assert "value: http://shop-folkmoot-0.shop-folkmoot-members.default.svc.cluster.local:2379," in text
+    assert "{ name: shop-folkmoot-passwords, key: root }" in text
+    assert "kind: Secret\nmetadata:\n  name: shop-folkmoot-passwords\n" in text
+
+
 def with_issuers(*issuers):
     return f"--set-json=auth.issuers={json.dumps(issuers)}"
 
