@@ -38,7 +38,7 @@ use tokio::task::JoinSet;
 
 use self::catalog::{Catalog, Hold};
 use self::checks::Targets;
-pub use self::config::Config;
+pub use self::config::{Config, KV_VALUE_BYTES_DEFAULT};
 use self::consul::http;
 use self::disk::DataDir;
 pub use self::error::{Error, Result};

@@ -106,8 +106,10 @@ fn run_command(cli: Cli) -> Result<()> {
         Command::Login(args) => runtime()?.block_on(args.run(&cli.globals)),
         Command::Logout(args) => runtime()?.block_on(args.run(&cli.globals)),
         Command::Client(command) => {
-            let context = match *command {
-                commands::ClientCommand::Import(_) => cli.globals.unnamed_context()?,
+            let context = match &*command {
+                commands::ClientCommand::Import(args) if args.is_from_etcd() => {
+                    cli.globals.unnamed_context()?
+                }
                 _ => cli.globals.context()?,
             };
             if let Some(name) = cli.globals.context_name() {

@@ -1,6 +1,7 @@
 //! Consul's HTTP API: the adapter beside `dns` and `xds`, with the features that exist only for Consul's clients.
 
 pub mod filter;
+pub mod import;
 
 pub(crate) mod http;
 

@@ -6,6 +6,7 @@
 //! - A lock whose session has ended is released before a request sees its key.
 //! - A write is sent again only if the store has certainly not applied it.
 
+pub mod bulk;
 mod changes;
 mod conditions;
 mod contact;

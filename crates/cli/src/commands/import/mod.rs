@@ -1,4 +1,4 @@
-//! `import`: creates a member from the data of etcd.
+//! `import`: creates a member from the data of etcd, or copies the keys of Consul.
 
 use std::path::PathBuf;
 
@@ -14,15 +14,19 @@ use crate::failure::{Failure, Result};
 use crate::output::{note, plain};
 use crate::progress::Progress;
 
+mod consul;
 mod follow;
 
-/// Create the data directory of a new member from etcd
+/// Bring data over from etcd or Consul
 ///
-/// Keeps revisions, history, leases and users.
+/// From etcd, creates the data directory of a new member, and keeps revisions, history, leases and users.
 ///
 /// Reads a snapshot, the data directory of a stopped etcd, or a running etcd. Import the same data for each
 /// member. An interrupted import can be repeated. To recover from an older backup, use snapshot restore, which
 /// raises the revision.
+///
+/// From Consul, copies the keys and their flags into a running store, except those that a session holds. It first
+/// lists what will stay behind, and writes nothing unless all keys fit.
 #[derive(Args)]
 #[command(group(ArgGroup::new("live").args(["follow", "fence"]).multiple(true).requires("from").conflicts_with("source")))]
 #[command(after_help = "\
@@ -31,11 +35,13 @@ Examples:
   folkmoot import /var/lib/etcd --data-dir /var/lib/folkmoot
   folkmoot import --from 10.0.0.5:2379 --follow    copies until the fence
   folkmoot import --from 10.0.0.5:2379 --fence     stops etcd's writes
+  folkmoot import --from-consul 10.0.0.9:8500 --dry-run
+  folkmoot import --from-consul https://10.0.0.9:8501 --prefix vault/
 
-docs/migration.md has all steps, and the way back.")]
+docs/migration.md and docs/from-consul.md have all steps, and the way back.")]
 pub struct ImportArgs {
     /// Snapshot file, also in zip, tar, gzip, zstd or xz, or data directory of a stopped etcd
-    #[arg(value_name = "FILE|DIR", required_unless_present = "from")]
+    #[arg(value_name = "FILE|DIR", required_unless_present_any = ["from", "from_consul"])]
     source: Option<PathBuf>,
     /// Client addresses of a running etcd; the client options apply to it
     #[arg(long, value_name = "HOST:PORT,...", requires = "live", conflicts_with_all = ["source", "cluster_id", "ignore_log_tail"])]
@@ -57,6 +63,8 @@ pub struct ImportArgs {
     skip_existing: bool,
     #[command(flatten)]
     target: TargetArgs,
+    #[command(flatten)]
+    consul: consul::ConsulArgs,
 }
 
 /// Parses an id other than 0, in decimal or with `0x`.
@@ -78,7 +86,16 @@ fn connect_to(context: &Context, from: &str) -> ConnectOptions {
 }
 
 impl ImportArgs {
+    /// Returns whether the source is etcd, in which case the client options apply to the source.
+    pub fn is_from_etcd(&self) -> bool {
+        self.consul.from_consul.is_none()
+    }
+
     pub(super) async fn run(self, context: &Context) -> Result<()> {
+        if let Some(address) = &self.consul.from_consul {
+            return Box::pin(self.consul.run(context, address)).await;
+        }
+
         let config = self.target.config();
         let default_bump = 0;
         let changes = self.target.changes(default_bump)?;
