@@ -162,6 +162,8 @@ fn choose_protected(flags: Vec<SettingValue>, mut variables: Variables) -> Resul
 
 /// Adds the image's defaults for the settings that have neither a flag nor a variable.
 fn add_defaults(image: Image, root: &Path, variables: &Variables, flags: &mut Vec<SettingValue>) {
+    // Anything else stays on localhost, which may be its only protection on the host's network.
+    let is_public = image == Image::Bitnami || (image == Image::Folkmoot && flags.is_empty());
     let mut given: Vec<&str> = flags.iter().map(|flag| flag.setting.flag).collect();
     given.extend(settings_in(variables).map(|(_, setting)| setting.flag));
 
@@ -171,8 +173,7 @@ fn add_defaults(image: Image, root: &Path, variables: &Variables, flags: &mut Ve
             flags.push(SettingValue { source: format!("--{flag}"), setting, value: value.to_owned() });
         }
     };
-    // etcd's image listens on localhost, which may be the only protection on the host's network.
-    if image != Image::Etcd {
+    if is_public {
         for (flag, url) in CLIENT_URLS {
             add(flag, url);
         }

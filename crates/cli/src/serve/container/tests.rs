@@ -132,6 +132,17 @@ fn a_member_listens_where_its_old_image_did() {
 }
 
 #[test]
+fn a_command_with_its_own_flags_listens_on_localhost() {
+    let container = Container::with_volume("data");
+    let setting = Setting::find("name").expect("is in the table");
+    let flag = SettingValue { source: "--name".into(), setting, value: "a".into() };
+
+    let start = resolve(vec![flag], [(IMAGE_ROOT.into(), container.0.path().into())]).expect("is valid");
+
+    assert_eq!(start.chosen.config.listen_client_urls, ["http://localhost:2379"]);
+}
+
+#[test]
 fn the_data_goes_to_the_volume_unless_etcd_has_data_there() {
     for (volume, variables, dir) in [
         ("var/lib/folkmoot", "", "var/lib/folkmoot"),
