@@ -202,7 +202,10 @@ fn place_data_dir(image: Image, root: &Path, volumes: &Volumes, chosen: &mut Res
         ([own, root.join(format!("{}.etcd", chosen.config.name)), bitnami], fallback)
     };
 
-    let on_volume = places.into_iter().find(|place| volumes.contain(place));
+    let mounted = || places.iter().filter(|place| volumes.contain(place));
+    // Adding a volume must not move a member to an empty directory either.
+    let in_use = mounted().find(|place| !is_given && volumes::has_member(place));
+    let on_volume = in_use.or_else(|| mounted().next()).cloned();
     let warning = match &on_volume {
         None => {
             Some("the data directory is not on a volume, so removing the container deletes the data".into())

@@ -165,6 +165,19 @@ fn the_data_goes_to_the_volume_unless_etcd_has_data_there() {
 }
 
 #[test]
+fn an_added_volume_does_not_hide_the_data() {
+    for file in ["member/meta", "imported.folkmoot/member/meta"] {
+        let container = Container::with_volume("bitnami");
+        container.write(&format!("{BITNAMI_DATA_DIR}/{file}"), "");
+        container.write("proc/mounts", "a /bitnami ext4 rw 0 0\nb /var/lib/folkmoot tmpfs rw 0 0\n");
+
+        let config = container.start("ETCD_ROOT_PASSWORD=a").expect(file);
+
+        assert!(config.data_dir.starts_with(container.0.path().join(BITNAMI_DATA_DIR)), "{file}");
+    }
+}
+
+#[test]
 fn etcd_data_on_any_other_volume_is_not_ignored() {
     for dir in ["old data", "old data/a", "old data/a/b"] {
         let container = Container::with_volume(r"old\040data");

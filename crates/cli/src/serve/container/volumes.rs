@@ -74,6 +74,11 @@ impl Volumes {
     }
 }
 
+/// Returns whether `dir` holds the files of a member, or an import.
+pub fn has_member(dir: &Path) -> bool {
+    dir.join(MEMBER_META).exists() || dir.join(IMPORTED).join(MEMBER_META).exists()
+}
+
 fn has_etcd_data(dir: &Path) -> bool {
     // One accidental start of etcd leaves an empty database in a member's directory.
     dir.join(ETCD_DATABASE).exists() && !dir.join(MEMBER_META).exists()
