@@ -137,9 +137,9 @@ class Registry:
         ``async with registry.register("users", port=8080):`` drains the instance for ``drain`` seconds at the
         end, and deregisters it. Without ``async with``, do both yourself.
 
-        ``host`` defaults to the local address used to reach the store, and ``id`` to the instance id. ``ttl``
-        is how long the instance stays registered without contact with the store, 15 s by default. ``health``
-        is a check that runs at once, and then every five seconds.
+        ``host`` defaults to the local address used to reach the store, and ``id`` to the instance id, plus
+        the port if that id is generated. ``ttl`` is how long the instance stays registered without contact
+        with the store, 15 s by default. ``health`` is a check that runs at once, and then every five seconds.
 
         If the store is unavailable, the call logs a warning, and the instance registers when it is back.
         """

@@ -10,7 +10,7 @@ module Folkmoot
     #
     # @param id id within the service; derived from the client's instance id by default
     # @param ttl how long the instance stays listed without contact with the store; 15 s by default
-    # @param on_conflict action if the id is taken: +:fail+, +:takeover+ or +:suffix+
+    # @param on_conflict action if the id is taken: +:fail+ or +:takeover+; +:suffix+ always adds the address to the id
     # @param health [#call] runs every 5 s, and returns true, false or a status such as +:degraded+. The health changes
     #   after three bad or two good results in a row. A check that raises, or takes more than 3 s, counts as +:down+.
     #   It may add a reason: <tt>[:down, "database unreachable"]</tt>.

@@ -1,4 +1,4 @@
 package io.folkmoot;
 
-/** What to do if an instance id is already taken: fail, replace the other instance, or add a suffix to the id. */
+/** Whether a taken id fails or replaces the other instance. {@code SUFFIX} always adds the address to the id. */
 public enum OnConflict { FAIL, TAKEOVER, SUFFIX }
