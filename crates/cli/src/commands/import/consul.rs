@@ -38,7 +38,7 @@ pub struct ConsulArgs {
     /// Accept values up to this size, which must match the agents' setting
     #[arg(long, help_heading = HEADING, value_name = "BYTES", default_value_t = KV_VALUE_BYTES_DEFAULT)]
     kv_max_value_bytes: usize,
-    /// Replace the keys in the store that differ from Consul's, and delete those that Consul doesn't have
+    /// Replace the keys in the store that differ from Consul's, and delete those that are missing or locked there
     #[arg(long, help_heading = HEADING)]
     overwrite: bool,
     /// List what would be copied, stay behind or not fit, and write nothing
