@@ -12,13 +12,15 @@ import { Routes } from './routes.mjs'
 
 // Without a timeout, an instance that hangs would never be excluded.
 const RESPONSE_TIMEOUT_MS = 5000
+// A request fails if the backend closes its idle connection just then. uvicorn does so after 5 s, so close it first.
+const IDLE_TIMEOUT_MS = 1000
 
 const [endpoints = '127.0.0.1:2379'] = process.argv.slice(2)
 
 const client = await Client.connect({ endpoints })
 const routes = new Routes(client)
 const following = routes.follow(await routes.load())
-const agent = new http.Agent({ keepAlive: true })
+const agent = new http.Agent({ keepAlive: true, timeout: IDLE_TIMEOUT_MS })
 
 /** Forwards a request, and resolves when the response begins. */
 function forward(request, { host, port }) {
