@@ -118,8 +118,8 @@ def test_s_14_no_live_instance_is_dropped_while_members_fail(site, rounds):
     members = start_all(site.cluster())
     choices = random.Random(1)
     # Few enough that the rule for many disconnects cannot save them. Three cannot move to another member.
-    for endpoints in [members] * 4 + [[member] for member in members]:
-        start(endpoints, "registry register --ttl=600 api h:1")
+    for port, endpoints in enumerate([members] * 4 + [[member] for member in members], start=1):
+        start(endpoints, f"registry register --ttl=600 api h:{port}")
     until(lambda: len(members[0].keys()) == 7)
     records = until(members[0].keys)
     for number in range(rounds):
