@@ -570,6 +570,71 @@ fn a_leader_with_a_stuck_disk_transfers_leadership() {
 }
 
 #[test]
+fn a_leader_with_a_stuck_disk_is_replaced_only_if_the_other_disks_form_a_quorum() {
+    let sizes = (2..=5).flat_map(|voters| (1..=voters).map(move |stuck| (voters, stuck)));
+    for (voters, stuck_count) in sizes {
+        let case = format!("voters={voters} stuck={stuck_count}");
+        let mut cluster = TestCluster::new(voters as u64);
+        let leader = cluster.elect();
+        cluster.command(leader, codec::lease::grant(1, 10));
+        let term = cluster.hosts[leader].node().status().term;
+
+        let stuck = (0..stuck_count).map(|offset| cluster.hosts[(leader + offset) % voters].id);
+        cluster.stuck = stuck.collect();
+        cluster.put(leader, "a", "1", 0);
+        cluster.pass(6 * SECOND);
+
+        assert!(cluster.hosts[leader].node().status().is_disk_stuck, "{case}");
+        if voters - stuck_count > voters / 2 {
+            assert!(cluster.leader().is_some_and(|next| next != leader), "{case}");
+            continue;
+        }
+
+        // Every member answers keepalives for much longer than the TTL.
+        for _ in 0..10 {
+            (0..voters).for_each(|at| _ = cluster.renew(at, 1));
+            cluster.pass(3 * SECOND);
+        }
+
+        cluster.stuck.clear();
+        (0..voters).for_each(|at| cluster.sync(at));
+        cluster.pass(SECOND);
+        let status = cluster.hosts[leader].node().status();
+        assert_eq!((status.term, status.is_disk_stuck), (term, false), "{case}");
+        assert_eq!(cluster.hosts[leader].node().leases().len(), 1, "{case}");
+        assert_eq!(cluster.get(leader, "a").as_deref(), Some("1"), "{case}");
+    }
+}
+
+#[test]
+fn a_leader_with_a_stuck_disk_is_replaced_once_the_other_disks_recover() {
+    let (mut cluster, leader) = settled();
+    cluster.stuck = cluster.hosts.iter().map(|host| host.id).collect();
+    cluster.put(leader, "a", "1", 0);
+    cluster.pass(10 * SECOND);
+    assert_eq!(cluster.leader(), Some(leader));
+
+    cluster.stuck = vec![cluster.hosts[leader].id];
+    (1..3).for_each(|offset| cluster.sync((leader + offset) % 3));
+    cluster.pass(SECOND);
+
+    assert!(cluster.leader().is_some_and(|next| next != leader));
+}
+
+#[test]
+fn a_leader_with_a_stuck_disk_does_not_wait_for_a_voter_that_it_cannot_reach() {
+    let (mut cluster, leader) = settled();
+    let leader_id = cluster.hosts[leader].id;
+    cluster.cut_pair = Some((leader_id, cluster.hosts[(leader + 1) % 3].id));
+    cluster.stuck = vec![leader_id];
+
+    cluster.put(leader, "a", "1", 0);
+    cluster.pass(8 * SECOND);
+
+    assert!(cluster.leader().is_some_and(|next| next != leader));
+}
+
+#[test]
 fn the_state_does_not_depend_on_which_member_served_the_request() {
     use folkmoot_proto::etcdserverpb::request_op::Request;
     use folkmoot_proto::etcdserverpb::{PutRequest, RangeRequest, RequestOp, TxnRequest};

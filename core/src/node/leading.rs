@@ -2,6 +2,7 @@
 //! when it shuts down, when its disk is stuck or full, or when its state is corrupt.
 
 use std::collections::{BTreeSet, VecDeque};
+use std::time::Duration;
 
 use super::message::Message;
 use super::{Node, Reply, Slot};
@@ -9,7 +10,7 @@ use crate::cluster::AlarmKind;
 use crate::error::Error;
 use crate::mutant::mutant;
 use crate::raft::{RaftDriver, Role, RoleChange};
-use crate::types::{Instant64, MemberId, Term};
+use crate::types::{Instant64, LogIndex, MemberId, Term};
 
 /// Number of election timeouts without a leader after which a corrupt member may campaign. The healthy members would
 /// have elected a leader by then, if they could.
@@ -26,28 +27,37 @@ struct Transfer {
     since: Instant64,
 }
 
+/// A log write that is not durable yet.
+struct PendingWrite {
+    number: u64,
+    /// End of the log with this write.
+    last_index: LogIndex,
+    since: Instant64,
+}
+
 /// Log writes that are not durable yet; shows whether the disk is stuck.
 #[derive(Default)]
 pub struct DiskWatch {
-    writes: VecDeque<(u64, Instant64)>,
+    writes: VecDeque<PendingWrite>,
 }
 
 impl DiskWatch {
-    /// Records the start of a log write.
-    pub fn given_out(&mut self, number: u64, now: Instant64) {
-        self.writes.push_back((number, now));
+    /// Records the start of a log write, with which the log ends at `last_index`.
+    pub fn given_out(&mut self, number: u64, last_index: LogIndex, now: Instant64) {
+        self.writes.push_back(PendingWrite { number, last_index, since: now });
     }
 
     /// Removes all writes up to `number`, which are durable.
     pub fn done(&mut self, number: u64) {
-        while self.writes.front().is_some_and(|(write, _)| *write <= number) {
+        while self.writes.front().is_some_and(|write| write.number <= number) {
             self.writes.pop_front();
         }
     }
 
-    /// Returns the start time of the oldest write that is not durable.
-    pub fn waiting_since(&self) -> Option<Instant64> {
-        self.writes.front().map(|(_, since)| *since)
+    /// Returns the end of the log with the newest write that has been pending for at least `time`.
+    fn overdue_index(&self, time: Duration, now: Instant64) -> Option<LogIndex> {
+        let overdue_count = self.writes.partition_point(|write| now.since(write.since) >= time);
+        Some(self.writes[overdue_count.checked_sub(1)?].last_index)
     }
 }
 
@@ -228,18 +238,33 @@ impl Node {
         self.contacts.is_reachable(target, self.now) && self.raft.is_up_to_date(target)
     }
 
-    /// Whether a log write has taken so long that this member must not lead.
+    /// Whether a log write has taken so long that another member should lead.
     pub(super) fn disk_is_stuck(&self) -> bool {
-        self.leadership
-            .disk
-            .waiting_since()
-            .is_some_and(|since| self.now.since(since) >= self.config.disk_stall)
+        self.leadership.disk.overdue_index(self.config.disk_stall, self.now).is_some()
+    }
+
+    /// Whether this leader's disk is stuck, and the other voters may be able to commit without it.
+    ///
+    /// If they're waiting for their disks too, they can't even record a vote. Stepping down would then leave the cluster
+    /// without a leader, and stop the keepalives and reads that need no disk (decision 75).
+    fn is_stuck_alone(&self) -> bool {
+        let Some(overdue) = self.leadership.disk.overdue_index(self.config.disk_stall, self.now) else {
+            return false;
+        };
+
+        // A voter that is unreachable or needs a snapshot may do better under another leader.
+        let is_stuck = |id: MemberId| {
+            id == self.config.member_id
+                || (self.contacts.is_reachable(id, self.now) && self.raft.awaits_acknowledgement(id, overdue))
+        };
+        let voters = &self.conf_state().voters;
+        voters.iter().filter(|id| !is_stuck(**id)).count() > voters.len() / 2
     }
 
     /// Hands over leadership if this member's disk is stuck or full, or its state is corrupt. Without a new leader
     /// within an election timeout, steps down, so that the others can elect one. Called once per tick.
     pub(super) fn step_down_if_unfit(&mut self) {
-        let unfit = (self.disk_is_stuck() && !mutant!("a_leader_with_a_stuck_disk_keeps_leading"))
+        let unfit = (self.is_stuck_alone() && !mutant!("a_leader_with_a_stuck_disk_keeps_leading"))
             || self.service.sits_out
             || self.corruption.detected;
         if !unfit || self.raft.role() != Role::Leader || self.raft.is_sole_voter() {

@@ -513,7 +513,7 @@ impl Node {
         if let Some((number, batch, sync)) = self.ready.wal.take() {
             self.upkeep.logged(batch.bytes.len());
             if sync {
-                self.leadership.disk.given_out(number, self.now);
+                self.leadership.disk.given_out(number, self.raft.last_index(), self.now);
             }
             out.push(Output::Wal(WalWrite { number, batch, sync }));
         }

@@ -30,6 +30,8 @@ pub struct Status {
     pub corrupt: bool,
     /// Why this member serves no clients; `None` if it does.
     pub out_of_service: Option<OutOfService>,
+    /// Whether a log write has been waiting for the disk for [`NodeConfig::disk_stall`] or longer.
+    pub is_disk_stuck: bool,
     /// The space that the members have reported.
     pub space: ClusterSpace,
     /// Whether a quorum had the same state as this member in the latest comparison.
@@ -88,6 +90,7 @@ impl PublishedStatus {
             learner: is_learner(machine, config.member_id),
             corrupt: false,
             out_of_service: None,
+            is_disk_stuck: false,
             space: ClusterSpace::default(),
             confirmed: false,
             state_hash: (applied.index, applied.chain_hash),
@@ -144,8 +147,10 @@ impl Node {
             // read here could be stale.
             && !self.machine.members().iter().any(|member| member.observer);
         let out_of_service = self.out_of_service();
+        let is_disk_stuck = self.disk_is_stuck();
         let status = &mut self.status.current;
         let changed = std::mem::take(&mut self.status.changed)
+            || is_disk_stuck != status.is_disk_stuck
             || (term, leader, committed, applied, sole_leader)
                 != (status.term, status.leader, status.committed, status.applied, status.sole_leader);
         if changed {
@@ -156,6 +161,7 @@ impl Node {
             status.sole_leader = sole_leader;
             status.corrupt = self.corruption.detected;
             status.out_of_service = out_of_service;
+            status.is_disk_stuck = is_disk_stuck;
             status.state_hash = (applied, self.machine.applied().chain_hash);
             status.growths = self.machine.growths();
             status.entry_format = self.machine.entry_format();

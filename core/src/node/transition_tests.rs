@@ -217,7 +217,8 @@ fn a_transfer_to_a_member_that_declines_times_out() {
     let (mut cluster, leader) = settled();
     let stuck = (leader + 1) % 3;
     let target = cluster.hosts[stuck].id;
-    cluster.hosts[stuck].node.as_mut().unwrap().leadership.disk.given_out(u64::MAX, Instant64(0));
+    let disk = &mut cluster.hosts[stuck].node.as_mut().unwrap().leadership.disk;
+    disk.given_out(u64::MAX, LogIndex(0), Instant64(0));
     let moved = cluster.submit(leader, |slot| Input::TransferLeader { slot, target });
     let write = cluster.put(leader, "a", "1", 0);
     cluster.pass(Duration::from_millis(1_500));

@@ -1,7 +1,7 @@
 //! Role, term and log position of this member, and transfer of leadership.
 
 use bytes::Bytes;
-use raft::StateRole;
+use raft::{ProgressState, StateRole};
 
 use super::driver::RaftDriver;
 use crate::types::{LogIndex, MemberId, Term};
@@ -106,6 +106,13 @@ impl RaftDriver {
     /// Returns whether a follower has acknowledged this leader's whole log.
     pub fn is_up_to_date(&self, id: MemberId) -> bool {
         self.matched(id) == Some(self.last_index())
+    }
+
+    /// Returns whether this leader streams its log to a follower, which hasn't acknowledged the entry at `index` yet.
+    pub fn awaits_acknowledgement(&self, id: MemberId, index: LogIndex) -> bool {
+        let progress = self.raw.raft.prs().get(id.0);
+        progress
+            .is_some_and(|progress| progress.state == ProgressState::Replicate && progress.matched < index.0)
     }
 
     /// Returns the target of a leadership transfer in progress.

@@ -332,8 +332,13 @@ impl World {
         let syncing_since = running.log_busy.as_ref().and_then(LogBusy::syncing_since);
         if leads && let Some(since) = syncing_since {
             let since = since.max(self.hosts[at].paused_until);
-            let voters = status.members.iter().filter(|member| !member.learner).count();
-            if voters > 1 && self.now > since + STUCK_LEADER_TIME {
+            let is_voter = |id| status.members.iter().any(|member| member.id == id && !member.learner);
+            let voters = || self.hosts.iter().filter(|host| is_voter(host.id));
+            // It may keep leading while the other disks that work are no quorum.
+            let has_working_disk =
+                |host: &&Host| host.id != id && self.now > host.long_sync_until + STUCK_LEADER_TIME;
+            let is_replaceable = voters().filter(has_working_disk).count() > voters().count() / 2;
+            if is_replaceable && self.now > since + STUCK_LEADER_TIME {
                 self.fail(
                     "stuck leader",
                     format!("member {id} still leads although its disk has hung since {since}"),
