@@ -67,6 +67,15 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} serves no clients because of a full disk'
           runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/alerts.md#folkmootdiskfull
+      - alert: FolkmootDiskStalled
+        expr: >-
+          folkmoot_disk_stalled{job="folkmoot"} > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: '{{ $labels.instance }} is waiting for a write to its disk'
+          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/alerts.md#folkmootdiskstalled
       - alert: FolkmootDiskNearlyFull
         expr: >-
           last_over_time(folkmoot_disk_free_bytes{job="folkmoot"}[2m]) < 2 * last_over_time(folkmoot_disk_reserved_bytes{job="folkmoot"}[2m])

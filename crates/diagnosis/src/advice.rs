@@ -49,6 +49,7 @@ pub enum Check {
     Damaged,
     Quarantined,
     DiskFull,
+    DiskStalled,
     MemberWaiting,
     MemberDown,
     MemberStalled,
@@ -94,6 +95,7 @@ impl Check {
             Self::Damaged => "damaged",
             Self::Quarantined => "quarantined",
             Self::DiskFull => "disk-full",
+            Self::DiskStalled => "disk-stalled",
             Self::MemberWaiting => "member-waiting",
             Self::MemberDown => "member-down",
             Self::MemberStalled => "member-stalled",
@@ -139,6 +141,7 @@ impl Check {
                 self,
                 Self::Quarantined
                     | Self::DiskFull
+                    | Self::DiskStalled
                     | Self::MemberWaiting
                     | Self::MemberDown
                     | Self::DataMissing

@@ -39,6 +39,7 @@ impl Check {
             self,
             Self::NoQuorum
                 | Self::MemberDown
+                | Self::DiskStalled
                 | Self::MemberStalled
                 | Self::CatchingUp
                 | Self::PeersDisconnected

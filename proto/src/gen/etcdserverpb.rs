@@ -1317,6 +1317,9 @@ pub struct Diagnostics {
     /// The quota in effect, if small volumes have lowered it.
     #[prost(uint64, optional, tag = "24")]
     pub lowered_quota_bytes: ::core::option::Option<u64>,
+    /// When it noticed that a log write hangs, in milliseconds since 1970; 0 if none does.
+    #[prost(int64, tag = "25")]
+    pub disk_stalled_since_ms: i64,
     /// Absent unless it has found damage in its data.
     #[prost(message, optional, tag = "30")]
     pub damage: ::core::option::Option<DamageStatus>,

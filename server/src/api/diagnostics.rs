@@ -33,6 +33,7 @@ pub fn diagnostics(node: &NodeHandle) -> Diagnostics {
         data_missing: disk.is_none() || !node.disk().data_dir().is_in_place(),
         disk_free_bytes: disk.map_or(0, |disk| disk.free_bytes),
         disk_reserved_bytes: disk.map_or(0, |disk| disk.reserved_bytes()),
+        disk_stalled_since_ms: node.status().disk_stalled_since_ms().cast_signed(),
         out_of_service: outage.map(|outage| outage.cause.to_string()).unwrap_or_default(),
         out_of_service_since_ms: outage.map_or(0, |outage| outage.since_ms),
         full_members: node.status().space().full_members.iter().map(|id| id.0).collect(),

@@ -64,6 +64,7 @@ pub struct Published {
     // Copies from the two fields above, which save each request a lock.
     has_outage: AtomicBool,
     is_space_exhausted: AtomicBool,
+    disk_stalled_since_ms: AtomicU64,
     has_quota_alarm: AtomicBool,
     memory_low: AtomicBool,
     /// The status at the last change of its lists or of its cluster version.
@@ -132,6 +133,7 @@ impl Published {
             space: Mutex::default(),
             has_outage: AtomicBool::new(false),
             is_space_exhausted: AtomicBool::new(false),
+            disk_stalled_since_ms: AtomicU64::new(0),
             has_quota_alarm: AtomicBool::new(false),
             lists: RwLock::new(status.clone()),
             engine_total_bytes: AtomicU64::new(0),
@@ -163,6 +165,7 @@ impl Published {
         self.growths.store(status.growths, Ordering::Release);
         *self.counts.write() = status.counts;
         self.set_outage(status.out_of_service);
+        self.set_disk_stalled(status.is_disk_stuck);
         self.set_space(&status.space);
 
         if self.entry_format() != status.entry_format {
@@ -350,6 +353,25 @@ impl Published {
         let since_ms = || outage.map_or_else(|| clock::wall_ms().cast_signed(), |outage| outage.since_ms);
         *outage = cause.map(|cause| Outage { cause, since_ms: since_ms() });
         self.has_outage.store(cause.is_some(), Ordering::Release);
+    }
+
+    /// Returns when this member noticed that a log write hangs, in milliseconds since 1970; 0 if none does.
+    pub fn disk_stalled_since_ms(&self) -> u64 {
+        self.disk_stalled_since_ms.load(Ordering::Relaxed)
+    }
+
+    fn set_disk_stalled(&self, is_stalled: bool) {
+        let was_stalled = self.disk_stalled_since_ms() != 0;
+        if is_stalled == was_stalled {
+            return;
+        }
+
+        // `slow fdatasync` is only logged once the sync has returned.
+        if is_stalled {
+            tracing::warn!("a log write is waiting for the disk; check the volume of the data directory");
+        }
+        let since_ms = if is_stalled { clock::wall_ms() } else { 0 };
+        self.disk_stalled_since_ms.store(since_ms, Ordering::Relaxed);
     }
 
     /// Returns the space that the members have reported.

@@ -316,6 +316,8 @@ metrics! {
         |view, out| if let Some(disk) = &view.disk {
             out.value(disk.reserved_bytes());
         };
+    "folkmoot_disk_stalled" Gauge [] "Whether a write to the log has hung for two election timeouts or longer." =>
+        |view, out| out.value(view.diagnostics.disk_stalled_since_ms != 0);
     "folkmoot_issuers_failing" Gauge [] "Trusted issuers whose keys this member cannot refresh." =>
         |view, out| out.value(view.diagnostics.issuers.iter().filter(|issuer| issuer.failing_since_ms != 0).count());
     "folkmoot_job_skipped_ticks_total" Counter ["subject"] "Ticks that jobs have skipped. Only the leader exports this." =>

@@ -103,6 +103,32 @@ def test_hanging_members_degrade_the_cluster_and_then_fail_it(site):
 
 
 @pytest.mark.nightly
+def test_stalled_disks_are_reported_although_the_raft_leader_stays(site):
+    first, second, third = members = start_all(site.cluster())
+    lead(first, members)
+    # A disk only stalls on a write.
+    site.repeat(0.2, first.put, "key", "value")
+
+    def listed():
+        command = [site.folkmoot, "problems", "--endpoints", first.endpoint]
+        done = subprocess.run(command, env=site.env, capture_output=True, text=True, timeout=HANG_SECONDS)
+        return done.stdout if "no-quorum" in done.stdout else None
+
+    with site.stalled_disks([third.process]):
+        assert "m3 has been waiting" in expect(first, "degraded", "disk-stalled", QUICKLY)
+        assert "DiskStalled" in firing(*members)
+
+        with site.stalled_disks([second.process]), site.stalled_disks([first.process]):
+            problems = until(listed)
+            assert "accepts no writes, because" in problems and "m3 has a stalled disk" in problems
+            expect(first, "failed", "no-quorum disk-stalled", QUICKLY)
+            assert first.is_leader()
+
+    expect(first, "sound")
+    assert firing(*members) == set()
+
+
+@pytest.mark.nightly
 @pytest.mark.parametrize("login", [[], ["--user=root:secret"]])
 def test_the_answer_takes_under_five_seconds_however_many_members_hang(site, login):
     members = start_all(site.cluster(5))

@@ -35,7 +35,7 @@ import sys
 import tempfile
 import threading
 import time
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -232,16 +232,24 @@ class Site(contextlib.ExitStack):
 
         threading.Thread(target=loop, daemon=True).start()
 
-    def stall_disks(self, processes: Iterable[subprocess.Popen[str]], seconds: float) -> None:
-        """Blocks every sync of these processes for `seconds`, counted from the first one. Requires strace."""
+    @contextlib.contextmanager
+    def stalled_disks(self, processes: Iterable[subprocess.Popen[str]]) -> Iterator[None]:
+        """Blocks every sync of these processes. The block begins at the first one. Requires strace."""
         log = self.folder / f"strace{next(self._numbers)}.log"
         calls = "fsync,fdatasync"
         flags = ["-f", f"--trace={calls}", f"--inject={calls}:delay_enter=1000s"]
         tracer = self.spawn("strace", *flags, *(f"--attach={process.pid}" for process in processes), log=log)
 
         until(lambda: "sync(" in log.read_text())
-        time.sleep(seconds)
-        tracer.kill()
+        try:
+            yield
+        finally:
+            tracer.kill()
+
+    def stall_disks(self, processes: Iterable[subprocess.Popen[str]], seconds: float) -> None:
+        """Like `stalled_disks`, for a fixed time."""
+        with self.stalled_disks(processes):
+            time.sleep(seconds)
 
 
 class Member:

@@ -17,7 +17,7 @@ pub(super) fn check(cluster: &Cluster) -> Vec<Advice> {
         if super::space::is_out_of_service(cluster, member) {
             continue;
         }
-        if let Some(advice) = catching_up(cluster, member) {
+        if let Some(advice) = disk_stalled(cluster, member).or_else(|| catching_up(cluster, member)) {
             all.push(advice);
             continue;
         }
@@ -50,7 +50,8 @@ fn no_quorum(cluster: &Cluster) -> Option<Advice> {
     // Members report a leader for some time after it has lost its majority, so the voters are counted first.
     let voters = || cluster.members.iter().filter(|member| member.is_voter());
     let count = voters().count();
-    let responding = voters().filter(|voter| voter.is_unknown || cluster.is_running(voter)).count();
+    let responds = |voter: &MemberReport| voter.is_unknown || cluster.is_running(voter);
+    let responding = voters().filter(|voter| responds(voter)).count();
     let has_majority = 2 * responding > count;
     if !has_majority {
         let problem = format!(
@@ -66,6 +67,9 @@ fn no_quorum(cluster: &Cluster) -> Option<Advice> {
     // A member without a leader reports the id 0.
     let symptom = if cluster.statuses().map(|(_, status)| status.leader).max() == Some(0) {
         "the cluster has no leader and accepts no writes".into()
+    } else if !cluster.has_majority(|voter| responds(voter) && disk_stalled(cluster, voter).is_none()) {
+        // The Raft leader stays, so without a test request this is the only sign.
+        "the cluster accepts no writes".into()
     } else {
         let reason = cluster.members.iter().find_map(probe_failure)?;
         format!("no member commits a request ({reason})")
@@ -89,6 +93,8 @@ fn obstacle(cluster: &Cluster, voter: &MemberReport) -> Option<&'static str> {
         Some("is damaged")
     } else if super::space::is_full(cluster, voter) {
         Some("has a full disk")
+    } else if disk_stalled(cluster, voter).is_some() {
+        Some("has a stalled disk")
     } else if voter.is_waiting {
         Some("is waiting to start")
     } else if catching_up(cluster, voter).is_some() {
@@ -103,6 +109,21 @@ fn obstacle(cluster: &Cluster, voter: &MemberReport) -> Option<&'static str> {
 /// Returns why the test request through a member has failed; `None` if it has passed or was not sent.
 fn probe_failure(member: &MemberReport) -> Option<&String> {
     member.probe.as_ref()?.as_ref().err()
+}
+
+/// Reports a member whose log write hangs, unless it's waiting for space.
+fn disk_stalled(cluster: &Cluster, member: &MemberReport) -> Option<Advice> {
+    let since_ms = member.diagnostics()?.disk_stalled_since_ms;
+    if since_ms == 0 || member.commits() || super::space::is_full(cluster, member) {
+        return None;
+    }
+
+    let problem = format!(
+        "{} has been waiting for a write to its disk since {}: check its volume and the kernel's log",
+        member.label(),
+        text::time(since_ms)
+    );
+    Some(Advice::new(Check::DiskStalled, problem, FirstStep::Inspect).about(member))
 }
 
 /// Reports a member that is receiving a snapshot, or is working through the log. Both only need time.

@@ -90,6 +90,10 @@ impl Cluster {
         }
     }
 
+    fn stall_disk(&mut self, index: usize) {
+        self.diagnostics_at(index).disk_stalled_since_ms = 1;
+    }
+
     fn keep_waiting(&mut self, index: usize) {
         self.stop(index);
         self.members[index].is_waiting = true;
@@ -157,6 +161,12 @@ const HARMS: &[(Check, Harm)] = &[
     }),
     (Check::Damaged, |all| (1..3).for_each(|index| all.quarantine(index))),
     (Check::Quarantined, |all| all.quarantine(FOLLOWER)),
+    (Check::DiskStalled, |all| all.stall_disk(FOLLOWER)),
+    (Check::NoQuorum, |all| (0..2).for_each(|index| all.stall_disk(index))),
+    (Check::NoQuorum, |all| {
+        all.stall_disk(FOLLOWER);
+        all.stop(2);
+    }),
     (Check::MemberWaiting, |all| all.keep_waiting(FOLLOWER)),
     (Check::MemberDown, |all| all.stop(FOLLOWER)),
     (Check::MemberDown, |all| {
@@ -318,9 +328,10 @@ fn no_change_of_members_is_advised_without_a_quorum() {
 #[test]
 fn a_lost_quorum_is_explained_by_its_known_causes_and_gets_no_remedy_that_needs_one() {
     type Fault = fn(&mut Cluster, usize);
-    let running: [(Fault, &str); 4] = [
+    let running: [(Fault, &str); 5] = [
         (Cluster::quarantine, "is damaged"),
         (Cluster::fill_disk, "has a full disk"),
+        (Cluster::stall_disk, "has a stalled disk"),
         (Cluster::keep_waiting, "is waiting to start"),
         (Cluster::send_snapshot, "has not caught up"),
     ];
@@ -466,7 +477,7 @@ fn each_lasting_harm_is_listed_with_its_start_through_any_restart_until_it_is_fi
         assert_eq!(harmed().round(&mut list, LATER_MS).first(), expected.as_ref(), "row {row}");
 
         let is_available =
-            *check != Check::NoQuorum && !(Check::MemberWaiting..=Check::PeersDisconnected).contains(check);
+            *check != Check::NoQuorum && !(Check::DiskStalled..=Check::PeersDisconnected).contains(check);
         for index in (0..harmed().members.len()).filter(|_| is_available) {
             let mut restarting = harmed();
             restarting.stop(index);
