@@ -90,6 +90,7 @@ async fn answer(mut requests: mpsc::Receiver<Request>, connect: Connect, named_p
             counts: count(&problems, named_per_kind_max),
             work: meter.measure(survey.queue_depths(), survey.skipped_ticks()),
             bytes_held: survey.bytes_held() + meter.bytes_held(),
+            is_reading: survey.is_reading(),
         });
         let _ = request.send(findings.map_err(io::Error::other));
     }

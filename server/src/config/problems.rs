@@ -55,6 +55,8 @@ pub struct Findings {
     pub work: WorkMetrics,
     /// Estimated memory that the survey keeps for its next round.
     pub bytes_held: usize,
+    /// Whether the round ran out of time while it was making progress, so that the series are incomplete.
+    pub is_reading: bool,
 }
 
 /// Starts the surveys of a member.

@@ -17,10 +17,9 @@ use crate::counters::Surveyed;
 use crate::limits::{WorkLength, read_in_background};
 use crate::member::NodeHandle;
 
-/// Shortest pause between two rounds.
+/// Shortest pause after a complete round.
 const PAUSE_MIN: Duration = Duration::from_secs(4);
-/// A pause is at least this many times as long as the round before it, so that a large store is not surveyed all the
-/// time.
+/// That pause is at least this many times as long as the round, so that a large store is not surveyed all the time.
 const PAUSE_PER_ROUND: u32 = 4;
 /// A round that takes longer has failed.
 const ROUND_TIME_MAX: Duration = Duration::from_secs(60);
@@ -71,18 +70,29 @@ async fn survey(node: &NodeHandle, surveyor: &dyn Surveyor, was_failing: &mut bo
             let start = Instant::now();
             let findings = timeout(ROUND_TIME_MAX, survey.round()).await??;
             charge.set(findings.bytes_held);
+            let pause = pause_after(&findings, start.elapsed());
             publish(node, findings);
             if std::mem::take(was_failing) {
                 tracing::info!("checking the applications again");
             }
 
-            sleep(PAUSE_MIN.max(start.elapsed() * PAUSE_PER_ROUND)).await;
+            sleep(pause).await;
         }
         Ok(())
     };
     tokio::select! {
         outcome = rounds => outcome,
         () = admitted.usage.must_close() => Err(io::Error::other("member needs the memory or the connection")),
+    }
+}
+
+/// Returns the pause after a round. A survey that is behind continues at once: no outage pages anyone until it has
+/// caught up, and resting would only add to its backlog.
+fn pause_after(findings: &Findings, round_time: Duration) -> Duration {
+    if findings.is_reading {
+        PAUSE_MIN.saturating_sub(round_time)
+    } else {
+        PAUSE_MIN.max(round_time * PAUSE_PER_ROUND)
     }
 }
 
