@@ -75,7 +75,7 @@ pub(super) struct Change {
 /// The two ways in which an incident ends.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct Limits {
-    /// A process stays healthy for this long.
+    /// A process stays healthy for this long, or several do in turn while nothing fails.
     recovery_ms: i64,
     /// Nothing fails for this long.
     quiet_ms: i64,
@@ -141,22 +141,25 @@ pub(super) struct Trace {
     begins_ms: i64,
     /// By record, for the processes that have recently become healthy.
     healthy_since_ms: BTreeMap<u64, i64>,
+    /// The first time since the last failure at which any process became healthy.
+    calm_since_ms: Option<i64>,
     pub streak: Streak,
 }
 
 impl Trace {
     pub fn new(limits: Limits, begins_ms: i64) -> Self {
         let streak = Streak { open_until_ms: begins_ms.saturating_add(limits.quiet_ms), ..Streak::default() };
-        Self { limits, begins_ms, healthy_since_ms: BTreeMap::new(), streak }
+        Self { limits, begins_ms, healthy_since_ms: BTreeMap::new(), calm_since_ms: None, streak }
     }
 
     pub fn add(&mut self, change: &Change) {
-        let Self { limits, streak, healthy_since_ms, .. } = self;
+        let Self { limits, streak, healthy_since_ms, calm_since_ms, .. } = self;
         let now_ms = change.at.time_ms;
         let is_stable = |since_ms: i64| now_ms.saturating_sub(since_ms) >= limits.recovery_ms;
 
         let since_ms = healthy_since_ms.remove(&change.record).unwrap_or(self.begins_ms);
-        let had_recovered = change.was_healthy && is_stable(since_ms);
+        let had_recovered =
+            change.was_healthy && (is_stable(since_ms) || calm_since_ms.is_some_and(is_stable));
         let was_quiet = change.is_failure && !change.was_down && now_ms >= streak.open_until_ms;
         if had_recovered || was_quiet {
             *streak = Streak { boundary: Some(change.at), ..Streak::default() };
@@ -171,9 +174,13 @@ impl Trace {
             streak.open_until_ms = now_ms.saturating_add(limits.quiet_ms);
             streak.flaps += usize::from(!streak.awaits_start);
             streak.awaits_start = true;
+            *calm_since_ms = None;
         }
         streak.awaits_start &= !change.is_start;
 
+        if change.is_healthy {
+            calm_since_ms.get_or_insert(now_ms);
+        }
         healthy_since_ms.retain(|_, since_ms| !is_stable(*since_ms));
         if change.is_healthy && healthy_since_ms.len() < PROCESSES_MAX {
             healthy_since_ms.insert(change.record, now_ms);

@@ -389,6 +389,27 @@ fn a_crash_loop_keeps_its_start_under_the_backoff_of_kubernetes() {
 }
 
 #[test]
+fn short_lived_instances_end_an_incident_once_they_have_been_healthy_for_a_minute() {
+    for (deployments, is_recovery) in [(1, false), (2, true), (20, true)] {
+        let mut story = Story::default();
+        for _ in 0..3 {
+            story.set("a", "UP").crash("a");
+        }
+        let path = "services/default/api/.dismissed.service-down";
+        let notes = Notes::default().with(path, &story.now_ms().to_string(), story.history.len() as i64 + 1);
+
+        for _ in 0..deployments {
+            story.set("a", "UP").skip(25).set("a", "DRAINING").stop("a");
+        }
+        let crashed_ms = story.set("a", "UP").skip(25).crash("a").now_ms();
+
+        let outage = story.skip(10).incident().unwrap();
+        assert_eq!(outage.since_ms, Some(if is_recovery { crashed_ms } else { START_MS }), "{deployments}");
+        assert_eq!(notes.is_dismissed(&outage, story.now_ms()), !is_recovery, "{deployments}");
+    }
+}
+
+#[test]
 fn replicas_that_crash_in_turn_are_critical() {
     let mut story = Story::default();
     story.set("a", "UP").set("b", "UP");
