@@ -3,10 +3,11 @@
 import json
 import re
 
-from harness import start_all, until
+from harness import HANG_SECONDS, b64, start_all, until
 
 SERIES = re.compile(r'^folkmoot_problems\{kind="([^"]*)",severity="\w+",subject="(.*)",subject_kind="\w+"\} (\d+)$', re.M)
 HEALTHY = '{"Addr":"127.0.0.1:80"}'
+DOWN = '{"Addr":"127.0.0.1:80","Metadata":{"health":"DOWN"}}'
 
 
 def metrics(member):
@@ -60,6 +61,22 @@ def test_a_killed_instance_counts_as_lost_also_if_it_has_logged_in(site):
     member.run("compact", revision)
     assert "no problems" in member.run("problems")
     until(lambda: not problems(member))
+
+
+def test_hundreds_of_incidents_keep_their_starts_and_so_their_dismissals(site):
+    services = [f"services/default/s{number}" for number in range(300)]
+    member = site.member().start(f"--max-txn-ops={len(services)}")
+    member.run("problems", "threshold", "service-lost", "1ms")
+
+    def put_all(keys, value):
+        member.call("kv/txn", success=[{"request_put": {"key": b64(key), "value": b64(value)}} for key in keys])
+
+    put_all([f"{service}/a" for service in services], DOWN)
+    put_all([f".folkmoot/recipes/{service}/.dismissed.service-down" for service in services[1:]], "1")
+    member.run("delete", "--prefix", "services/")
+
+    # A busy machine needs many rounds, with a pause after each.
+    until(lambda: problems(member) == {("service-lost", ""): 1}, 4 * HANG_SECONDS)
 
 
 def test_subjects_are_named_on_request(site):

@@ -3,13 +3,13 @@
 //! A source sees only a few minutes of history, in which the start of a crash loop would move on. So the history of a
 //! subject that has a problem is replayed from before the incident. Every reader finds the same start that way.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use folkmoot_client::{ChangeCursor, Client, KeyChange, Keys, Result};
 use tokio::time::{Instant, timeout_at};
 
-use super::{Problem, ProblemKind, Round, has_lasted, is_outage, millis};
+use super::{PROBLEMS_PER_KIND_MAX, Problem, ProblemKind, Round, has_lasted, is_outage, millis};
 use crate::notes::{FLAPPING_THRESHOLD_MAX, Notes};
 use crate::subject::{Subject, SubjectKind};
 
@@ -30,8 +30,11 @@ const LOOKBACK_FACTOR: i64 = 4;
 const LOOKBACK_MS_MIN: i64 = 1000;
 /// The revision of a store's first write.
 const FIRST_WRITE: i64 = 2;
-/// Most incidents that are traced. The others keep the start that their source has found.
-const INCIDENTS_MAX: usize = 256;
+/// Most incidents that are traced: as many as a list can show of a service's four symptoms.
+const INCIDENTS_MAX: usize = 4 * PROBLEMS_PER_KIND_MAX;
+/// Steps of one search before the next has its turn. Most need no more, so a round that runs out of time has finished
+/// some searches, instead of having begun all.
+const STEPS_PER_TURN: usize = 4;
 /// Most recently started processes of one subject. Any others count as recovered.
 const PROCESSES_MAX: usize = 256;
 /// The largest record that is read.
@@ -216,6 +219,16 @@ struct Search {
 }
 
 impl Search {
+    /// May be cancelled.
+    async fn take_turn(&mut self, client: &Client, keys: &Keys, decode: Decode) -> Result<()> {
+        for _ in 0..STEPS_PER_TURN {
+            if !self.is_done {
+                self.advance(client, keys, decode).await?;
+            }
+        }
+        Ok(())
+    }
+
     /// Reads one page of the history. May be cancelled.
     async fn advance(&mut self, client: &Client, keys: &Keys, decode: Decode) -> Result<()> {
         let ranges = std::slice::from_ref(keys);
@@ -278,10 +291,11 @@ impl Incidents {
         history_of: impl Fn(&Problem) -> Option<(Keys, i64)>,
         decode: Decode,
     ) -> Result<()> {
+        let subjects: BTreeSet<_> = found.iter().map(|problem| &problem.subject).collect();
         self.0.retain(|subject, search| {
             // A slow crash loop has no problem while its process runs.
             let is_open = search.streak.is_some_and(|streak| round.now_ms < streak.open_until_ms);
-            let is_needed = is_open || found.iter().any(|problem| problem.subject == *subject);
+            let is_needed = is_open || subjects.contains(subject);
             is_needed && search.limits == Limits::of(subject, round.notes)
         });
 
@@ -301,11 +315,11 @@ impl Incidents {
         let deadline = Instant::now() + round.time_for_history().min(SEARCH_TIME_MAX);
         while let Some((subject, keys)) = queue.pop_front() {
             let Some(search) = self.0.get_mut(&subject).filter(|search| !search.is_done) else { continue };
-            let outcome = timeout_at(deadline, search.advance(round.client, &keys, decode)).await;
+            let outcome = timeout_at(deadline, search.take_turn(round.client, &keys, decode)).await;
             match outcome {
                 Ok(Ok(())) => queue.push_back((subject, keys)),
                 Ok(Err(error)) if is_outage(&error) => return Err(error),
-                Ok(Err(_)) => search.is_done = true,
+                Ok(Err(error)) => search.is_done = error.is_unsupported_by_store(),
                 Err(_) => break,
             }
         }
@@ -316,7 +330,8 @@ impl Incidents {
                 streak.date(problem);
             }
             if search.is_none_or(|search| !search.is_done) {
-                problem.add_to_cause("It may have begun earlier.");
+                // `add_to_cause` would cut this off a long cause.
+                problem.cause.push_str(" It may have begun earlier.");
             }
         }
         Ok(())
