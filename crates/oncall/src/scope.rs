@@ -113,9 +113,14 @@ impl Scope {
         }
 
         let auth = client.auth();
-        match auth.is_enabled().await {
-            Ok(false) => return Ok(Self::all()),
-            // etcd denies this call to all users but root.
+        let may_read_all = match auth.is_enabled().await {
+            // etcd 3.4 lacks this call. It lists its roles only without authentication, or for root.
+            Err(error) if error.is_unsupported_by_store() => auth.roles().await.map(|_| true),
+            outcome => outcome.map(|is_enabled| !is_enabled),
+        };
+        match may_read_all {
+            Ok(true) => return Ok(Self::all()),
+            // etcd denies both calls to all users but root.
             Err(error) if error.kind() != ErrorKind::PermissionDenied => return Err(error),
             _ => {}
         }

@@ -161,16 +161,26 @@ def test_runs_that_deployments_interrupt_are_no_problem(store):
     assert store.problems() == []
 
 
-def test_a_user_sees_only_the_problems_of_the_keys_that_it_may_read(store):
+@pytest.mark.parametrize("is_packaged_etcd", [False, True])
+def test_a_user_sees_only_the_problems_of_the_keys_that_it_may_read(site, is_packaged_etcd):
+    if is_packaged_etcd:
+        etcd = subprocess.check_output([ROOT / "scripts/setup", "which-etcd", "packaged"], text=True).strip()
+        store = Store(site.member(etcd, flags=["--bcrypt-cost=4"]).start())
+    else:
+        store = Store(site.member(flags=[NO_SYNC, "--bcrypt-cost=4"]).start())
+
     for name in "mail", "payroll":
         add_dead_letter(store, name)
         store.run("put", f"config/{name}/head", "damaged")
     setup = ["user add root:secret", "user grant-role root root", "user add app:secret", "role add app"]
-    for line in *setup, "user grant-role app app", "role permit app --queue mail --config mail", "auth enable":
+    for line in *setup, "user grant-role app app", "role permit app --queue mail --config mail":
         store.run(*line.split())
 
     own = {("queue-dead-letters", "mail"), ("damaged-record", "mail")}
     foreign = {("queue-dead-letters", "payroll"), ("damaged-record", "payroll")}
+    assert store.kinds("--user=app:secret") == own | foreign
+
+    store.run("auth", "enable")
     assert store.kinds("--user=app:secret") == own
     assert store.kinds("--user=root:secret") == own | foreign
 
