@@ -48,12 +48,15 @@ class Expected:
     """A part of the cause."""
     delay: float = 0
     """Seconds from the yield until the state begins, such as the TTL of a killed process."""
+    instance: str = ""
+    """The instance that the problem must name."""
 
 
 class Store:
     """Runs the commands of applications and operators against one or more members."""
 
-    def __init__(self, *members):
+    def __init__(self, *members, has_history=True):
+        self.has_history = has_history
         self.site = members[0].site
         self.flags = ["--endpoints", ",".join(member.endpoint for member in members)]
         self._spawning = threading.Lock()
@@ -326,7 +329,7 @@ def group_crashed(store, name):
     renewal = store.start("lease", "keep-alive", lease)
     join_group(store, name, lease, [0, 1])
     renewal.kill()
-    yield Expected("partitions-unowned", cause="expired", delay=TTL_SECONDS)
+    yield Expected("partitions-unowned", cause="expired", delay=TTL_SECONDS, instance="host")
     successor = store.lease(600)
     join_group(store, name, successor, [0, 1])
     store.run("lease", "revoke", successor)
@@ -339,6 +342,16 @@ def queue_old_message(store, name):
     store.run("queue", "delete", name, 1)
 
 
+def queue_consumer_hangs(store, name):
+    attempts = {"due_ms": 0, "count": 1, "since_ms": round(time.time() * 1000)}
+    store.run("put", f"{name}/items/1", SECRET)
+    store.run("put", f"{name}/attempts/1", json.dumps(attempts))
+    store.run("put", f"{name}/claims/1", "mailer:7")
+    store.run("put", f".folkmoot/recipes/{name}/queue", "")
+    yield Expected("queue-old-message", cause="by mailer:7", instance="mailer")
+    store.run("delete", "--prefix", f"{name}/")
+
+
 def add_dead_letter(store, name, message_id=1):
     attempts = {"due_ms": 0, "count": 25, "since_ms": round(time.time() * 1000), "error": f"refused {SECRET}"}
     store.run("put", f".folkmoot/recipes/{name}/queue", "")
@@ -347,8 +360,10 @@ def add_dead_letter(store, name, message_id=1):
 
 
 def queue_dead_letters(store, name):
+    store.run("put", f"{name}/claims/1", "mailer:7")
+    store.run("delete", f"{name}/claims/1")
     add_dead_letter(store, name)
-    yield Expected("queue-dead-letters", cause="refused")
+    yield Expected("queue-dead-letters", cause="refused", instance="mailer" if store.has_history else "")
     store.run("queue", "delete", name, "--dead")
 
 
@@ -380,6 +395,7 @@ INCIDENTS = [
     partition_unclaimed,
     group_crashed,
     queue_old_message,
+    queue_consumer_hangs,
     queue_dead_letters,
     damaged_record,
 ]
@@ -395,6 +411,7 @@ WITHOUT_TIMES = [
     release_rejected,
     rollout_forgotten,
     partition_unclaimed,
+    queue_consumer_hangs,
     queue_dead_letters,
     damaged_record,
 ]

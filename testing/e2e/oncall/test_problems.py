@@ -25,7 +25,7 @@ def store(member):
     return Store(member)
 
 
-def play(store, incident, has_times):
+def play(store, incident):
     """Causes an incident, checks its problem, mends it, and waits until its subject has no problem."""
     name = random_name(f"{START} {incident.__name__}")
     began_ms = time.time() * 1000
@@ -41,7 +41,9 @@ def play(store, incident, has_times):
     problem = until(appears, expected.delay + THRESHOLD_SECONDS + LATE_SECONDS_MAX)
     assert problem["cause"] and problem["next_step"]
     assert SECRET not in json.dumps(problem)
-    if has_times and expected.kind != "damaged-record":
+    if expected.instance:
+        assert problem["instance"] == expected.instance
+    if store.has_history and expected.kind != "damaged-record":
         assert began_ms - 1000 <= problem["since_ms"] <= time.time() * 1000
     store.run(*shlex.split(problem["command"])[1:])
 
@@ -55,21 +57,21 @@ def play(store, incident, has_times):
     until(goes, LATE_SECONDS_MAX)
 
 
-def play_together(store, chosen, has_times):
+def play_together(store, chosen):
     store.shorten_thresholds()
     with ThreadPoolExecutor(len(chosen)) as threads:
-        plays = {incident.__name__: threads.submit(play, store, incident, has_times) for incident in chosen}
+        plays = {incident.__name__: threads.submit(play, store, incident) for incident in chosen}
     assert not {name: repr(done.exception()) for name, done in plays.items() if done.exception()}
     until(lambda: not store.problems(), LATE_SECONDS_MAX)
 
 
 def test_each_incident_appears_with_its_start_and_its_cause_and_goes_when_it_is_mended(store):
-    play_together(store, incidents.INCIDENTS, has_times=True)
+    play_together(store, incidents.INCIDENTS)
 
 
 def test_on_etcd_the_incidents_that_need_no_times_appear(site):
     etcd = subprocess.check_output([ROOT / "scripts/setup", "which-etcd"], text=True).strip()
-    play_together(Store(site.member(etcd, flags=[NO_SYNC]).start()), incidents.WITHOUT_TIMES, has_times=False)
+    play_together(Store(site.member(etcd, flags=[NO_SYNC]).start(), has_history=False), incidents.WITHOUT_TIMES)
 
 
 def test_a_dismissal_holds_while_a_job_keeps_failing_and_ends_with_the_next_occurrence(store):

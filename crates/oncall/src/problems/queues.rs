@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use folkmoot_client::recipes::decode::Process;
 use folkmoot_client::recipes::state::{KeyAt, QueueState};
 use folkmoot_client::{Client, ErrorKind, MessageStatus, RecipeKind, Result};
 use serde_json::Value;
@@ -48,6 +49,8 @@ struct Deliveries {
     since_ms: Option<i64>,
     attempts: u32,
     error: Option<String>,
+    /// The process that holds the message, or held it last.
+    consumer: Option<Process>,
 }
 
 impl Queues {
@@ -124,6 +127,7 @@ async fn read_deliveries(
             since_ms: since_ms.or(message.since_ms),
             attempts: message.attempts,
             error: error_without_content(&message),
+            consumer: if message.attempts > 0 { last_consumer(client, name, id).await? } else { None },
         }),
         // A consumer has acknowledged it since the read.
         Err(error) if error.kind() == ErrorKind::NotFound => {
@@ -131,6 +135,20 @@ async fn read_deliveries(
         }
         Err(error) => Err(error),
     }
+}
+
+/// Returns the process that has claimed a message last. On etcd, it is known only while it holds the message.
+async fn last_consumer(client: &Client, name: &str, id: &[u8]) -> Result<Option<Process>> {
+    let key = QueueState::claim_key(name, id)?;
+    // The claim, and its deletion.
+    let versions_max = 2;
+    let claim = match client.history(&key, versions_max).await {
+        Err(error) if error.is_unsupported_by_store() => {
+            client.get(key).await?.first().map(|kv| kv.value.clone())
+        }
+        versions => versions?.into_iter().find_map(|version| version.value),
+    };
+    Ok(claim.and_then(|value| Process::parse(&value)))
 }
 
 /// Returns the last error of a consumer, which may quote the message, without the words that it quotes.
@@ -173,7 +191,10 @@ fn may_quote(word: &str, content: &str) -> bool {
 impl Deliveries {
     /// Returns the end of a sentence about the message.
     fn describe(&self) -> String {
-        let attempts = counted(self.attempts.into(), "attempt");
+        let mut attempts = counted(self.attempts.into(), "attempt");
+        if let Some(consumer) = &self.consumer {
+            attempts += &format!(", most recently by {consumer}");
+        }
         match &self.error {
             Some(error) => format!("has had {attempts}, with the error: {error}"),
             None if self.attempts == 0 => "has never been delivered.".to_owned(),
@@ -204,7 +225,9 @@ fn judge_oldest(
         held => format!("consumers are working on {held} but don't keep up"),
     };
     let cause = format!("It has {messages}, and {consumers}. The oldest {}", oldest.describe());
-    Some(Problem::new(ProblemKind::QueueOldMessage, subject.clone(), revision, oldest.since_ms, cause))
+    let problem =
+        Problem::new(ProblemKind::QueueOldMessage, subject.clone(), revision, oldest.since_ms, cause);
+    Some(problem.about_process(oldest.consumer.as_ref()))
 }
 
 /// Returns the problem of dead letters. Without a stored time, they are reported at once.
@@ -222,7 +245,9 @@ fn judge_dead(
     }
 
     let cause = format!("It has {}. The newest {}", counted(queue.dead, "dead letter"), dead.describe());
-    Some(Problem::new(ProblemKind::QueueDeadLetters, subject.clone(), revision, dead.since_ms, cause))
+    let problem =
+        Problem::new(ProblemKind::QueueDeadLetters, subject.clone(), revision, dead.since_ms, cause);
+    Some(problem.about_process(dead.consumer.as_ref()))
 }
 
 #[cfg(test)]

@@ -2,15 +2,16 @@
 
 use std::time::Duration;
 
+use folkmoot_client::recipes::decode::Process;
 use folkmoot_client::recipes::state::ShardsState;
-use folkmoot_client::{KeyChange, Keys, RecipeKind, Result};
+use folkmoot_client::{Client, KeyChange, Keys, RecipeKind, Result};
 
 use super::tracked::{
     Departure, Entry, Stopwatch, Tracked, changed_keys, counted, has_elapsed, recorded, run_lookups, time_of,
     visit_deletions,
 };
 use super::{Problem, ProblemKind, Round};
-use crate::ending::describe_expiry;
+use crate::ending::{describe_expiry, with_process};
 use crate::subject::{Subject, SubjectKind};
 
 /// The source of the problems of groups.
@@ -24,8 +25,8 @@ enum Vacancy {
     Retired,
     /// The partitions were moving while they were read.
     Moving,
-    /// The lease of the last member has expired.
-    Crashed(Departure),
+    /// The lease of the last member has expired. Its process is known if it owned a partition.
+    Crashed(Departure, Option<Process>),
     /// The group has members, and they do not claim a partition.
     Unclaimed { revision: i64, time_ms: Option<i64> },
 }
@@ -51,7 +52,7 @@ impl Shards {
 
         for Entry { subject, state, history, stopwatch, .. } in self.0.readable() {
             let Some(vacancy) = history else { continue };
-            if matches!(vacancy, Vacancy::Crashed(last) if !round.has_history_of(last.revision)) {
+            if matches!(vacancy, Vacancy::Crashed(last, _) if !round.has_history_of(last.revision)) {
                 continue;
             }
             let threshold = round.notes.threshold(subject, ProblemKind::PartitionsUnowned);
@@ -87,8 +88,11 @@ async fn find_vacancy(
         let members = Keys::prefix(ShardsState::members_prefix(name));
         let from_revision = 0;
         let last_member = Departure::newest(client, members, from_revision).await?;
-        let crash = last_member.filter(|departure| departure.is_expiry);
-        return Ok(crash.map_or(Vacancy::Retired, Vacancy::Crashed));
+        let Some(crash) = last_member.filter(|departure| departure.is_expiry) else {
+            return Ok(Vacancy::Retired);
+        };
+        let process = owner_lost_at(client, name, crash.revision).await?;
+        return Ok(Vacancy::Crashed(crash, process));
     };
 
     let partitions = [Keys::prefix(ShardsState::partitions_prefix(name))];
@@ -116,6 +120,20 @@ async fn find_vacancy(
     Ok(Vacancy::Unclaimed { revision: oldest_member.revision, time_ms })
 }
 
+/// Returns the process whose partitions were deleted at `revision`. A member's own key doesn't name it.
+async fn owner_lost_at(client: &Client, name: &str, revision: i64) -> Result<Option<Process>> {
+    let partitions = Keys::prefix(ShardsState::partitions_prefix(name));
+    let mut owner = None;
+    let visit = |deletion: KeyChange| {
+        if deletion.revision == revision {
+            owner = deletion.previous.and_then(|value| Process::parse(&value));
+        }
+    };
+    let only_newest = true;
+    visit_deletions(client, partitions, revision, only_newest, visit).await?;
+    Ok(owner)
+}
+
 /// Returns the problem of one group.
 fn judge(
     subject: &Subject,
@@ -125,11 +143,16 @@ fn judge(
     threshold: Duration,
     now_ms: i64,
 ) -> Option<Problem> {
-    let (revision, since_ms, cause, token) = match *vacancy {
+    let new_problem = |revision, since_ms, cause: String| {
+        Problem::new(ProblemKind::PartitionsUnowned, subject.clone(), revision, since_ms, cause)
+    };
+    let problem = match vacancy {
         Vacancy::Retired | Vacancy::Moving => return None,
-        Vacancy::Crashed(Departure { revision, time_ms, ref expired_token, .. }) => {
+        Vacancy::Crashed(Departure { revision, time_ms, expired_token, .. }, process) => {
             let token = expired_token.as_deref();
-            (revision, time_ms, describe_expiry("The last member", token) + ".", token)
+            let member = with_process("The last member", process.as_ref());
+            let problem = new_problem(*revision, *time_ms, describe_expiry(&member, token) + ".");
+            problem.with_expired_token(token).about_process(process.as_ref())
         }
         Vacancy::Unclaimed { revision, time_ms } => {
             let cause = format!(
@@ -138,13 +161,12 @@ fn judge(
                 counted(group.partitions.into(), "partition"),
                 counted(group.members, "member"),
             );
-            (revision, time_ms.or(stopwatch.start_ms()), cause, None)
+            new_problem(*revision, time_ms.or(stopwatch.start_ms()), cause)
         }
     };
 
-    let is_rebalancing = since_ms.is_some_and(|since_ms| !has_elapsed(since_ms, now_ms, threshold));
-    let problem = Problem::new(ProblemKind::PartitionsUnowned, subject.clone(), revision, since_ms, cause);
-    (!is_rebalancing).then(|| problem.with_expired_token(token))
+    let is_rebalancing = problem.since_ms.is_some_and(|since_ms| !has_elapsed(since_ms, now_ms, threshold));
+    (!is_rebalancing).then_some(problem)
 }
 
 #[cfg(test)]
@@ -153,12 +175,8 @@ mod tests {
 
     #[test]
     fn a_crash_or_an_unclaimed_partition_is_a_problem_after_the_grace_and_an_orderly_end_never() {
-        let crash = Vacancy::Crashed(Departure {
-            revision: 5,
-            time_ms: Some(0),
-            is_expiry: true,
-            expired_token: None,
-        });
+        let expiry = Departure { revision: 5, time_ms: Some(0), is_expiry: true, expired_token: None };
+        let crash = Vacancy::Crashed(expiry, None);
         let unclaimed = |time_ms| Vacancy::Unclaimed { revision: 5, time_ms };
         let cases = [
             (crash.clone(), 99, false),

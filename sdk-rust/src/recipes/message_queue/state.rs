@@ -1,5 +1,7 @@
 //! The summary of a queue, for the list of problems. It contains no message.
 
+use bytes::Bytes;
+
 use super::layout::{Folder, QueueKeys};
 use crate::error::Result;
 use crate::kv::{Get, GetResponse, Order, SortBy};
@@ -24,6 +26,13 @@ pub struct QueueState {
     pub newest_dead: Option<KeyAt>,
     /// Id of the newest dead letter.
     pub newest_dead_id: Vec<u8>,
+}
+
+impl QueueState {
+    /// Returns the key that names the process which holds a message. Fails if `name` is invalid.
+    pub fn claim_key(name: &str, id: &[u8]) -> Result<Bytes> {
+        Ok(QueueKeys::of(name)?.claims.key(id))
+    }
 }
 
 impl RecipeState for QueueState {
