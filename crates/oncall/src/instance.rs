@@ -125,6 +125,11 @@ impl Activity {
             found.registrations.iter().find(|entry| entry.id == id && entry.has_generated_id())
         {
             let rest = Self::search(client, scope, &entry.instance, deadline).await?;
+            let is_repeated = |entry: &Registration| {
+                rest.registrations.iter().any(|other| other.service == entry.service && other.id == entry.id)
+            };
+            found.registrations.retain(|entry| !is_repeated(entry));
+            found.registrations.extend(rest.registrations);
             found.holdings.extend(rest.holdings);
             found.readers.extend(rest.readers);
             found.gaps.retain(|gap| !rest.gaps.contains(gap));

@@ -225,6 +225,17 @@ def test_an_oversized_subject_and_a_low_limit_of_operations_hide_no_other_subjec
     assert Store(member).kinds() == {("job-without-replica", name) for name in names} | others
 
 
+def test_the_id_of_one_port_shows_all_ports_of_its_instance(member, store):
+    lease = member.call("lease/grant", TTL=600)["ID"]
+    for name, port in ("web", 80), ("web", 81), ("other", 82):
+        record = {"Addr": f"h:{port}", "Metadata": {"name": name, "workers": ["w 7 42@ up"]}}
+        member.put(f"services/default/api/{name}-{port}", json.dumps(record), lease=lease)
+
+    shown = store.read("instance", "show", "web-81")
+
+    assert [entry["id"] for entry in shown["registrations"]] == ["web-80", "web-81"]
+
+
 def test_reading_writes_nothing(member, store):
     member.put("/registry/pods/default/web", "pod")
     for has_recipes in False, True:

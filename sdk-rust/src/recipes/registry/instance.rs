@@ -64,7 +64,8 @@ pub struct Instance {
     /// Version of the stored format.
     #[cfg_attr(feature = "uniffi", uniffi(default = 1))]
     v: u32,
-    /// Id within the service; if empty, registration uses the client's instance id.
+    /// Id within the service; if empty, registration uses the client's instance id, followed by the port if that
+    /// id was generated.
     pub id: String,
     /// Name of the service.
     pub service: String,
