@@ -11,6 +11,7 @@ use self::volumes::Volumes;
 use super::settings::{ResolvedConfig, Setting, SettingValue, VARIABLE_PREFIXES, choose};
 use crate::conventions::conventions;
 
+mod names;
 mod protection;
 #[cfg(test)]
 mod tests;
@@ -30,8 +31,8 @@ const CLIENT_URLS: [(&str, &str); 2] =
 
 /// Bitnami's scripts also read these from the file in `ETCD_<setting>_FILE`.
 const BITNAMI_FILE_SETTINGS: &str = "NAME LOG_LEVEL LISTEN_CLIENT_URLS ADVERTISE_CLIENT_URLS LISTEN_PEER_URLS \
-    INITIAL_ADVERTISE_PEER_URLS INITIAL_CLUSTER INITIAL_CLUSTER_TOKEN AUTO_TLS PEER_AUTO_TLS CERT_FILE KEY_FILE \
-    TRUSTED_CA_FILE CLIENT_CERT_AUTH START_FROM_SNAPSHOT DISASTER_RECOVERY";
+    INITIAL_ADVERTISE_PEER_URLS INITIAL_CLUSTER INITIAL_CLUSTER_STATE INITIAL_CLUSTER_TOKEN AUTO_TLS PEER_AUTO_TLS \
+    CERT_FILE KEY_FILE TRUSTED_CA_FILE CLIENT_CERT_AUTH START_FROM_SNAPSHOT DISASTER_RECOVERY";
 
 type Variables = BTreeMap<String, String>;
 
@@ -61,8 +62,11 @@ pub fn resolve(
 ) -> Result<Start, String> {
     let mut variables = read_variables(environment)?;
     refuse_bitnami_features(&variables)?;
-    let Some(root) = variables.remove(IMAGE_ROOT).map(PathBuf::from) else {
-        return Ok(Start { chosen: choose_protected(flags, variables)?, user: None });
+    let root = variables.remove(IMAGE_ROOT).map(PathBuf::from);
+    let is_in_image = root.is_some();
+    let Some(root) = root else {
+        let chosen = choose_protected(flags, variables, is_in_image)?;
+        return Ok(Start { chosen, user: None });
     };
 
     let volumes = Volumes::read(&root)?;
@@ -74,9 +78,7 @@ pub fn resolve(
     let image = Image::of(&variables, has_bitnami_volume);
     add_defaults(image, &root, &variables, &mut flags);
 
-    let mut chosen = choose_protected(flags, variables.clone())?;
-    // On a host, such variables may be meant for clients. In a container, they can only be meant for the server.
-    protection::refuse_unknown(&variables, &chosen.unknown_variables)?;
+    let mut chosen = choose_protected(flags, variables, is_in_image)?;
     chosen.config.compact_near_quota.get_or_insert(true);
     place_data_dir(image, &root, &volumes, &mut chosen);
     chosen.config.data_dir = volumes.member_dir(&chosen.config)?;
@@ -106,14 +108,17 @@ fn read_variables(environment: impl IntoIterator<Item = (OsString, OsString)>) -
     let mut variables = Variables::new();
     for (name, value) in environment {
         let name = name.to_string_lossy().into_owned();
-        let has_prefix = VARIABLE_PREFIXES.iter().any(|prefix| name.starts_with(prefix));
-        if has_prefix || name.starts_with(protection::ALLOW_OPEN) {
+        if has_prefix(&name) || name.starts_with("ALLOW_NONE_") || names::resembles_login(&name) {
             let value =
                 value.into_string().map_err(|_| format!("{name} is not valid UTF-8: change its value"))?;
             variables.insert(name, value);
         }
     }
     Ok(variables)
+}
+
+fn has_prefix(name: &str) -> bool {
+    VARIABLE_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
 }
 
 /// Returns the names of the variables that set something, each with its setting.
@@ -152,11 +157,16 @@ fn refuse_bitnami_features(variables: &Variables) -> Result<(), String> {
 }
 
 /// Builds a configuration that has all the protection that `variables` ask for, or fails.
-fn choose_protected(flags: Vec<SettingValue>, mut variables: Variables) -> Result<ResolvedConfig, String> {
+fn choose_protected(
+    flags: Vec<SettingValue>,
+    mut variables: Variables,
+    is_in_image: bool,
+) -> Result<ResolvedConfig, String> {
     let login = protection::Login::take(&mut variables)?;
     let mut chosen = choose(flags, variables.clone().into_iter().collect())?;
     login.apply(&mut chosen.config)?;
     protection::check_settings(&variables, &chosen)?;
+    protection::refuse_unknown(&variables, &chosen, is_in_image)?;
     Ok(chosen)
 }
 

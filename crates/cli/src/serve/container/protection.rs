@@ -2,19 +2,13 @@
 
 use folkmoot_server::config::{Config, Password, Secret};
 
-use super::{Variables, is_yes};
+use super::names::{self, Protection};
+use super::{Variables, has_prefix, is_yes};
 use crate::serve::settings::{ResolvedConfig, Setting, VARIABLE_PREFIXES};
 
 /// Bitnami's permission to start without a password.
 pub const ALLOW_OPEN: &str = "ALLOW_NONE_AUTHENTICATION";
 
-/// A variable asks for protection if its name has one of these words.
-const PROTECTION_WORDS: &str =
-    "AUTH AUTHENTICATION RBAC PASSWORD PASSWD PASS TLS SSL CERT CA CRL CIPHER CORS WHITELIST ENCRYPTION";
-/// Words in the variables that Kubernetes adds for each service, such as `ETCD_TLS_SERVICE_HOST`.
-const SERVICE_WORDS: &str = "SERVICE PORT";
-/// Only affects the `etcdctl` calls in Bitnami's scripts.
-const BITNAMI_CLIENT_FLAGS: &str = "ETCD_EXTRA_AUTH_FLAGS";
 /// Settings that do nothing without a TLS listener. Each also exists with the prefix `peer-`.
 const TLS_SETTINGS: [&str; 5] = ["cert-file", "auto-tls", "client-cert-auth", "trusted-ca-file", "ca-file"];
 
@@ -62,17 +56,15 @@ impl Login {
     }
 }
 
-fn asks_for_protection(name: &str, value: &str) -> bool {
-    let upper = name.to_ascii_uppercase();
-    let has_any = |words: &str| words.split(' ').any(|word| upper.split('_').any(|part| part == word));
-    let is_off = ["", "no", "off", "false", "f", "0"].iter().any(|off| value.eq_ignore_ascii_case(off));
-    has_any(PROTECTION_WORDS) && !has_any(SERVICE_WORDS) && name != BITNAMI_CLIENT_FLAGS && !is_off
-}
-
 /// Fails if a variable asks for protection with a setting that has no effect in `chosen`.
 pub fn check_settings(variables: &Variables, chosen: &ResolvedConfig) -> Result<(), String> {
-    for (name, value) in variables.iter().filter(|(name, value)| asks_for_protection(name, value)) {
+    for (name, value) in variables {
         let Some(setting) = Setting::find_variable(name) else { continue };
+        // A switch that is off has its default.
+        if names::is_off(value) || names::asks_for(name, value).is_none() {
+            continue;
+        }
+
         let is_same = |used: &str| used == value.as_str() || (is_yes(used) && is_yes(value));
         if !chosen.value(setting.flag).is_some_and(is_same) {
             return Err(format!(
@@ -94,13 +86,26 @@ pub fn check_settings(variables: &Variables, chosen: &ResolvedConfig) -> Result<
     Ok(())
 }
 
-/// Fails if one of the `unknown` variables seems to ask for protection.
-pub fn refuse_unknown(variables: &Variables, unknown: &[String]) -> Result<(), String> {
-    match variables.iter().find(|(name, value)| unknown.contains(name) && asks_for_protection(name, value)) {
-        Some((name, _)) => Err(format!(
-            "{name} is not a setting, so it would protect nothing: unset it, and use ETCD_ROOT_PASSWORD or the TLS \
-             settings in docs/server-settings.md"
-        )),
-        None => Ok(()),
+/// Fails if a variable that is not a setting seems to ask for protection that `chosen` may lack.
+pub fn refuse_unknown(
+    variables: &Variables,
+    chosen: &ResolvedConfig,
+    is_in_image: bool,
+) -> Result<(), String> {
+    let has_login = chosen.config.root_password.is_some() || chosen.config.auth_file.is_some();
+    for (name, value) in variables {
+        let is_unknown = !has_prefix(name) || chosen.unknown_variables.contains(name);
+        // On a host, clients share the environment. In a container, a variable can only be meant for the server.
+        if !is_unknown || !(is_in_image || names::is_for_server(name)) {
+            continue;
+        }
+
+        let advice = match names::asks_for(name, value) {
+            Some(Protection::Login) if !has_login => "set ETCD_ROOT_PASSWORD to enable authentication",
+            Some(Protection::Other) => "look up the right name in docs/server-settings.md",
+            _ => continue,
+        };
+        return Err(format!("{name} is not a setting, so it would protect nothing: unset it, and {advice}"));
     }
+    Ok(())
 }

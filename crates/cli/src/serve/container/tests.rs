@@ -81,6 +81,17 @@ fn a_variable_that_cannot_be_honoured_is_refused_by_name() {
         "ETCD_PEER_CERT_FILE=hidden",
         "ETCD_ENABLE_AUTH=true",
         "ETCD_PASSWORD=hidden",
+        "ETCD_PW=hidden",
+        "ETCD_SECRET=hidden",
+        "ETCD_CREDENTIALS_FILE=hidden",
+        "ETCD_SERVICE_PASSWORD=hidden",
+        "ETCD_CACERT=hidden",
+        "ETCD_USE_HTTPS=1",
+        "ETCD_TLS_PORT=2379",
+        "ETCD_BACKUP_KEY=hidden",
+        "ETCD_ALLOW_ANONYMOUS=false",
+        "ETCD_CERT_FILE_FILE=hidden",
+        "ETCD_INITIAL_CLUSTER_STATE_FILE=hidden",
         "ETCD_CFG_NAME=hidden",
         "ETCD_LISTEN_CLIENT_URLS_FILE=hidden",
         "ALLOW_NONE_AUTHENTICATION_FILE=hidden",
@@ -96,11 +107,88 @@ fn a_variable_that_cannot_be_honoured_is_refused_by_name() {
 }
 
 #[test]
+fn a_misspelled_variable_for_the_server_is_also_refused_on_a_host() {
+    let container = Container::with_volume("data");
+    for variable in [
+        "ETCD_ROOT_PWD=hidden",
+        "ETCD_ROOT_PWD_FILE=hidden",
+        "ETCD_ROOTPASS=hidden",
+        "ETCD_ROOT_PSSWRD=hidden",
+        "ETCD_ADMIN_PASSWORD=hidden",
+        "FOLKMOOT_ROOT_PASWORD=hidden",
+        "ECTD_ROOT_PASSWORD=hidden",
+        "etcd_root_password=hidden",
+        "ETCD_ROOT-PASSWORD=hidden",
+        "ALLOW_NONE_AUTH=no",
+        "ALLOW_NON_AUTHENTICATION=no",
+        "ETCD_ALLOW_NONE_AUTHENTICATION=no",
+        "ETCD_AUTH_ENABLED=true",
+        "ETCD_AUTO_TSL=true",
+        "ETCD_CRET_FILE=hidden",
+        "ETCD_CLIENT_CERT_AUHT=true",
+    ] {
+        let (name, _) = variable.split_once('=').expect("has a value");
+        for start in [on_host(variable), container.start(variable)] {
+            let reason = start.expect_err(variable);
+            assert!(reason.starts_with(name) && !reason.contains("hidden"), "{reason}");
+        }
+    }
+}
+
+#[test]
+fn a_root_password_satisfies_only_the_variables_that_ask_for_a_login() {
+    let container = Container::with_volume("data");
+    let start = |variables: &str| container.start(&format!("ETCD_ROOT_PASSWORD=a {variables}"));
+
+    start("ETCD_ENABLE_AUTH=true ETCD_PASSWORD=a").expect("has a login");
+    start("ETCD_ENABLE_TLS=true").expect_err("has no TLS");
+    start("ETCD_AUTH_TOKN=jwt").expect_err("has simple tokens");
+}
+
+#[test]
+fn a_configuration_file_cannot_drop_the_encryption_of_backups() {
+    let container = Container::with_volume("data");
+    container.write("etcd.yaml", "name: a");
+
+    let reason =
+        container.start("ETCD_BACKUP_KEY_FILE=key ETCD_CONFIG_FILE=~/etcd.yaml").expect_err("is refused");
+
+    assert!(reason.starts_with("ETCD_BACKUP_KEY_FILE has no effect"), "{reason}");
+}
+
+#[test]
+fn the_variables_of_kubernetes_services_are_accepted() {
+    let container = Container::with_volume("data");
+    for service in ["ETCD", "ETCD_HEADLESS", "ETCD_TLS", "ETCD_AUTH", "ETCD_PEER_CERT", "FOLKMOOT"] {
+        let variables = "*_SERVICE_HOST=10.0.0.1 *_SERVICE_PORT=2379 *_SERVICE_PORT_HTTPS=2379 \
+            *_PORT=tcp://10.0.0.1:2379 *_PORT_2379_TCP=tcp://10.0.0.1:2379 *_PORT_2379_TCP_PROTO=tcp \
+            *_PORT_2379_TCP_PORT=2379 *_PORT_2379_TCP_ADDR=10.0.0.1";
+        container.start(&variables.replace('*', service)).expect(service);
+    }
+}
+
+#[test]
 fn variables_that_ask_for_nothing_more_are_accepted() {
     let container = Container::with_volume("data");
     container.start("ETCD_AUTO_TLS=false ETCD_ENABLE_AUTH=no ETCD_DISASTER_RECOVERY=no").expect("are off");
     container.start("ETCD_TLS_SERVICE_HOST=10.0.0.1 FOLKMOOT_PASSWORD=a").expect("are for clients");
-    on_host("ETCD_PASSWORD=a").expect("may be for a client");
+    on_host("ETCD_PASSWORD=a ETCD_CACERT=a ETCD_CERT=a ETCD_KEY=a").expect("may be for a client");
+    for variable in [
+        "ETCD_ALLOW_NONE_AUTHENTICATION=yes",
+        "ETCD_DISABLE_TLS=true",
+        "ETCD_ROOT_USER=root",
+        "ETCD_ROOT_PATH=by-dev",
+        "ETCD_CLUSTER_TOKEN=a",
+        "ETCD_PORT=2379",
+        "ETCD_CONF_FILE=a",
+        "ETCD_ON_K8S=yes",
+        "ETCD_DISABLE_PRESTOP=no",
+        "ETCD_EXTRA_AUTH_FLAGS=a",
+        "ETCDCTL_PASSWORD=a",
+        "MYSQL_ROOT_PASSWORD=a",
+    ] {
+        container.start(variable).expect(variable);
+    }
 
     let file = "listen-client-urls: https://0.0.0.0:1\nclient-transport-security:\n  auto-tls: true";
     container.write(BITNAMI_CONFIG_FILE, file);
