@@ -136,7 +136,7 @@ impl Other {
             "state.db" => Some(Self::Sqlite),
             "version" if is_in("metadata") => Some(Self::Velero),
             _ if is_in("version-2") => Some(Self::ZooKeeper),
-            _ if is_in("wal") && is_etcd_segment(name) => Some(Self::EtcdDir),
+            _ if is_in("wal") && etcd::is_segment(name) => Some(Self::EtcdDir),
             _ if Object::is_name(name) => Some(Self::Destination),
             _ => None,
         }
@@ -164,12 +164,6 @@ impl Other {
     pub fn needs_all_files(self) -> bool {
         matches!(self, Self::FolkmootDir | Self::EtcdDir | Self::Destination)
     }
-}
-
-/// etcd names a segment by two numbers of 16 hexadecimal digits.
-fn is_etcd_segment(name: &str) -> bool {
-    let numbers = name.strip_suffix(".wal").and_then(|stem| stem.split_once('-'));
-    numbers.is_some_and(|(sequence, index)| sequence.len() == 16 && index.len() == 16)
 }
 
 impl From<Other> for StorageError {

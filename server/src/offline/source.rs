@@ -174,7 +174,7 @@ impl Source {
     pub fn open_etcd_dir(dir: &Path, ignore_log_tail: bool) -> Result<Self, StorageError> {
         let path = dir.join("member/snap/db");
         // One accidental start of etcd leaves an empty database in a directory of Folkmoot.
-        if DataDir::has_data(dir).unwrap_or(false) {
+        if DataDir::has_data(dir).unwrap_or(false) && !etcd::has_data(dir) {
             return Err(Other::FolkmootDir.into());
         }
         if !path.exists()

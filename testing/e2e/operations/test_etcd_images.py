@@ -1,5 +1,7 @@
 """Starts members as etcd's images do, with a folder in place of the image. test_deploy_nightly.py uses containers."""
 
+import shutil
+
 import pytest
 from harness import ROOT, ErrorResponse, start_all, until
 from deployment import run, suggested_import
@@ -76,6 +78,51 @@ def test_the_suggested_import_works_until_etcd_runs_again(site, etcd):
     member.stop()
     member.program = site.folkmoot
     assert member.launch().wait() == 1 and "has changed since it was imported" in member.latest_log()
+
+
+@pytest.mark.parametrize("is_in_image", [False, True])
+def test_a_directory_with_the_data_of_both_is_refused_until_one_is_chosen(site, etcd, is_in_image):
+    old = site.member(etcd).start()
+    old.put("key", "from etcd")
+    old.stop()
+    if is_in_image:
+        enter_image(site)
+    member = site.member().start()
+    member.put("key", "from Folkmoot")
+    member.stop()
+    folder = member.data_dir / "member"
+
+    def refuse():
+        shutil.copytree(old.data_dir / "member", folder, dirs_exist_ok=True)
+        assert member.launch().wait() == 1 and "both etcd's data and Folkmoot's" in member.latest_log()
+
+    refuse()
+    shutil.rmtree(folder / "snap")
+    assert member.launch().wait() == 1
+    for segment in folder.glob("wal/*-*.wal"):
+        segment.unlink()
+    assert "from Folkmoot" in member.start().run("get", "key")
+    member.stop()
+
+    refuse()
+    site.run(*suggested_import(member.latest_log()))
+    if not is_in_image:
+        member.data_dir /= "imported.folkmoot"
+    assert "from etcd" in member.start().run("get", "key")
+
+
+@pytest.mark.parametrize("version", ["newest", "packaged"])
+def test_a_failed_start_of_etcd_does_not_stop_the_member(site, version):
+    enter_image(site)
+    member = site.member().start()
+    member.put("key", "kept")
+    member.stop()
+
+    member.program = run(ROOT / "scripts/setup", "which-etcd", version).strip()
+    assert member.launch().wait() != 0 and (member.data_dir / "member/snap/db").exists()
+
+    member.program = site.folkmoot
+    assert "kept" in member.start().run("get", "key")
 
 
 def test_the_members_of_a_cluster_import_one_snapshot(site, etcd):

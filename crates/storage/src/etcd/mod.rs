@@ -19,10 +19,11 @@ mod wal;
 pub use bolt::is_database;
 pub use export::export;
 pub use import::Import;
-pub use wal::{LogTail, read_log};
+pub use wal::{LogTail, is_segment, read_log};
 
 use std::fs::File;
 use std::os::unix::fs::FileExt as _;
+use std::path::Path;
 
 use sha2::{Digest as _, Sha256};
 
@@ -48,6 +49,24 @@ pub struct Lease {
     /// Seconds left at the last checkpoint; 0 without one.
     #[prost(int64, tag = "3")]
     pub remaining_ttl: i64,
+}
+
+/// Returns whether the directory `dir` has data of etcd, even among the files of a member.
+///
+/// The empty database that etcd leaves when it fails to start on a member's directory doesn't count. A database that
+/// cannot be read does.
+pub fn has_data(dir: &Path) -> bool {
+    let mut log = dir.join("member/wal").read_dir().into_iter().flatten().map_while(Result::ok);
+    let has_log = log.any(|entry| is_segment(&entry.file_name().to_string_lossy()));
+    let database = dir.join("member/snap/db");
+    has_log || (database.exists() && !File::open(database).is_ok_and(is_empty_database))
+}
+
+/// Returns whether a database has no bucket but `meta`, which is all that etcd creates before it reads its log.
+fn is_empty_database(file: File) -> bool {
+    let mut only_meta =
+        |name: &[u8], _: &[u8]| if name == b"meta" { Ok(()) } else { Err(refused("has data")) };
+    bolt::Reader::open(file).and_then(|mut reader| reader.buckets(&mut only_meta)).is_ok()
 }
 
 /// Returns the SHA-256 of the first `bytes` of a file.

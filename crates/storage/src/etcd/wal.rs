@@ -18,6 +18,9 @@ const ENTRY: i64 = 2;
 const CRC_SEED: i64 = 4;
 const SNAPSHOT: i64 = 5;
 
+/// Length of each number in a segment's name.
+const NAME_DIGITS: usize = 16;
+
 /// Number of low bits of a frame's first word that hold the length of its record.
 const LENGTH_BITS: u32 = 56;
 const LENGTH_MASK: u64 = (1 << LENGTH_BITS) - 1;
@@ -87,6 +90,12 @@ pub struct LogTail {
     crc: Option<u32>,
 }
 
+/// Returns whether `name` is that of a segment of etcd's log. Unlike Folkmoot's, it has two numbers.
+pub fn is_segment(name: &str) -> bool {
+    let numbers = name.strip_suffix(".wal").and_then(|stem| stem.split_once('-'));
+    numbers.is_some_and(|(sequence, index)| sequence.len() == NAME_DIGITS && index.len() == NAME_DIGITS)
+}
+
 /// Reads the segments in `dir`. `applied` is the index of the database.
 ///
 /// # Errors
@@ -96,7 +105,9 @@ pub fn read_log(dir: &Path, applied: u64) -> Result<LogTail, StorageError> {
     let paths: BTreeSet<_> = paths.context("read etcd's log", dir)?;
 
     let mut tail = LogTail::default();
-    for path in paths.iter().filter(|path| path.extension().is_some_and(|end| end == "wal")) {
+    for path in
+        paths.iter().filter(|path| path.file_name().is_some_and(|name| is_segment(&name.to_string_lossy())))
+    {
         let segment = std::fs::read(path).context("read etcd's log", path)?;
         tail.add_segment(segment.into(), applied)
             .ok_or_else(|| refused(format!("log is damaged file={}", path.display())))?;

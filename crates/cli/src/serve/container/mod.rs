@@ -1,6 +1,7 @@
 //! Starts a member from a container definition that was written for etcd's image or for Bitnami's (decision 92).
 //!
-//! Variables that ask for protection count everywhere. Defaults, volumes and the user only concern Folkmoot's image.
+//! Variables that ask for protection, and etcd's data in the data directory, count everywhere. Defaults, volumes and the
+//! user only concern Folkmoot's image.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -66,6 +67,7 @@ pub fn resolve(
     let is_in_image = root.is_some();
     let Some(root) = root else {
         let chosen = choose_protected(flags, variables, is_in_image)?;
+        volumes::refuse_etcd_data(&chosen.config, is_in_image)?;
         return Ok(Start { chosen, user: None });
     };
 

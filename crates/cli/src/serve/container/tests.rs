@@ -277,3 +277,22 @@ fn etcd_data_on_any_other_volume_is_not_ignored() {
         assert!(reason.contains(&command), "{reason}");
     }
 }
+
+#[test]
+fn etcd_data_is_not_ignored_once_the_member_has_its_own() {
+    let segment = format!("member/wal/{0:016}-{0:016}.wal", 0);
+    for dir in ["data/own", "data/own/old", "data/old"] {
+        for file in ["member/snap/db", segment.as_str()] {
+            let container = Container::with_volume("data");
+            container.write("data/own/member/meta", "");
+            container.write("data/own/member/wal/0000000000000001.wal", "");
+            container.start("ETCD_DATA_DIR=~/data/own").expect("has only its own files");
+            container.write(&format!("{dir}/{file}"), "");
+
+            let reason = container.start("ETCD_DATA_DIR=~/data/own").expect_err(file);
+
+            let command = format!("folkmoot import {} ", container.0.path().join(dir).display());
+            assert!(reason.contains(&command), "{reason}");
+        }
+    }
+}

@@ -1,10 +1,10 @@
-//! Finds a container's volumes, and the data that etcd has left on them.
+//! Finds a container's volumes, and refuses to start a member that would ignore etcd's data.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use folkmoot_server::log::shell_word;
-use folkmoot_server::{Config, DataDir};
+use folkmoot_server::{Config, DataDir, etcd};
 
 use super::owner;
 
@@ -57,21 +57,37 @@ impl Volumes {
             return Ok(imported);
         }
 
-        if has_etcd_data(dir) {
-            let advice = import_advice(config, dir);
-            return Err(format!("the data directory belongs to etcd and was left untouched: {advice}"));
-        }
-        let is_empty = matches!(DataDir::has_data(dir), Ok(false));
-        if is_empty && let Some(found) = self.0.iter().find_map(|volume| find_etcd_data(volume, SEARCH_DEPTH))
-        {
+        let is_in_image = true;
+        refuse_etcd_data(config, is_in_image)?;
+        if let Some(found) = self.0.iter().find_map(|volume| find_etcd_data(volume, SEARCH_DEPTH)) {
             return Err(format!(
-                "a volume has etcd's data outside the data directory: unmount it, or set the data directory to {} and {}",
+                "a volume has etcd's data outside the data directory: unmount it if you don't need it or have \
+                 imported it, or set the data directory to {} and {}",
                 found.display(),
-                import_advice(config, &found)
+                import_advice(config, &found, is_in_image)
             ));
         }
         Ok(dir.clone())
     }
+}
+
+/// Fails if the data directory has etcd's data. The message says how to import it.
+pub fn refuse_etcd_data(config: &Config, is_in_image: bool) -> Result<(), String> {
+    let dir = &config.data_dir;
+    if !etcd::has_data(dir) {
+        return Ok(());
+    }
+
+    let advice = import_advice(config, dir, is_in_image);
+    if !dir.join(MEMBER_META).exists() {
+        return Err(format!("the data directory belongs to etcd and was left untouched: {advice}"));
+    }
+    let member = dir.join("member");
+    Err(format!(
+        "the data directory has both etcd's data and Folkmoot's, and was left untouched: to keep Folkmoot's, move \
+         snap and wal/*-*.wal out of {}; to use etcd's instead, {advice}",
+        member.display()
+    ))
 }
 
 /// Returns whether `dir` holds the files of a member, or an import.
@@ -79,13 +95,8 @@ pub fn has_member(dir: &Path) -> bool {
     dir.join(MEMBER_META).exists() || dir.join(IMPORTED).join(MEMBER_META).exists()
 }
 
-fn has_etcd_data(dir: &Path) -> bool {
-    // One accidental start of etcd leaves an empty database in a member's directory.
-    dir.join(ETCD_DATABASE).exists() && !dir.join(MEMBER_META).exists()
-}
-
 fn find_etcd_data(dir: &Path, depth: usize) -> Option<PathBuf> {
-    if has_etcd_data(dir) {
+    if etcd::has_data(dir) {
         return Some(dir.to_owned());
     }
     let depth = depth.checked_sub(1)?;
@@ -108,7 +119,7 @@ fn check_import_is_current(dir: &Path, imported: &Path) -> Result<(), String> {
 }
 
 /// Says how to import etcd's directory `dir`. The text ends with the command.
-fn import_advice(config: &Config, dir: &Path) -> String {
+fn import_advice(config: &Config, dir: &Path, is_in_image: bool) -> String {
     let text = |path: &Path| path.display().to_string();
     let flags = [
         ("data-dir", text(&dir.join(IMPORTED))),
@@ -126,21 +137,24 @@ fn import_advice(config: &Config, dir: &Path) -> String {
     let discovers_peers = !config.discovery.srv.is_empty() || !config.discovery.endpoints.is_empty();
     // The directories of stopped members can differ, and without its log a directory may lack the last writes.
     let needs_snapshot = discovers_peers || config.initial_cluster.contains(',') || config.wal_dir.is_some();
-    // The member will run as the user who imported it.
-    let compose =
-        format!("docker compose run --rm --user {}", owner(&dir.join("member")).unwrap_or_default());
+    let how = if is_in_image {
+        // The member will run as the user who imported it.
+        let user = owner(&dir.join("member")).unwrap_or_default();
+        let mount = if needs_snapshot { format!(" -v ./etcd.db:{SNAPSHOT}") } else { String::new() };
+        format!("as with `docker compose run --rm --user {user}{mount} SERVICE COMMAND`")
+    } else {
+        "and then start with its --data-dir".to_owned()
+    };
     if !needs_snapshot {
         let source = shell_word(&text(dir));
-        return format!(
-            "import it by running this command once, as with `{compose} SERVICE COMMAND`: \
-             folkmoot import {source} {flags}"
-        );
+        return format!("import it by running this command once, {how}: folkmoot import {source} {flags}");
     }
 
+    let (guide, snapshot) =
+        if is_in_image { ("from-etcd-image", SNAPSHOT) } else { ("migration", "etcd.db") };
     let members = if discovers_peers { " --initial-cluster NAME=URL,..." } else { "" };
     format!(
         "import the same snapshot for every member, because etcd and Folkmoot can't form one cluster \
-         (docs/from-etcd-image.md); save it with the old image, and run this command, as with \
-         `{compose} -v ./etcd.db:{SNAPSHOT} SERVICE COMMAND`: folkmoot import {SNAPSHOT} {flags}{members}"
+         (docs/{guide}.md); save it from etcd, and run this command, {how}: folkmoot import {snapshot} {flags}{members}"
     )
 }
