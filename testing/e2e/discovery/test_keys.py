@@ -57,6 +57,11 @@ class Relay:
         stage.client[-1] = f"127.0.0.1:{self.listener.getsockname()[1]}"
         threading.Thread(target=self.accept, args=[stage], daemon=True).start()
 
+    def before_first(self, marker, action):
+        """Runs `action` once, before the store receives the first request that contains `marker`."""
+        pending = [action]
+        self.on_request = lambda data: marker in data and pending and pending.pop()()
+
     def accept(self, stage):
         with contextlib.suppress(OSError):
             while True:
@@ -388,6 +393,17 @@ def test_a_streamed_listing_shows_one_revision_or_visibly_breaks(stage, is_compa
 
 
 @pytest.mark.parametrize("stage", STORES, indirect=True)
+def test_a_long_transaction_that_loses_the_race_for_its_last_key_writes_nothing(stage):
+    relay = Relay(stage)
+    stage.start_agent(*WRITES)
+    relay.before_first(b"sentinel", lambda: stage.store.put("consul/key/127", "other"))
+
+    operations = [{"Verb": "cas", "Key": f"key/{at:03}", "Value": b64("sentinel")} for at in range(128)]
+    assert txn(stage, *operations).status == 409
+    assert stage.api("/v1/kv/?keys").body == ["key/127"]
+
+
+@pytest.mark.parametrize("stage", STORES, indirect=True)
 def test_a_transaction_has_128_operations_and_a_refusal_names_the_setting(stage):
     stage.start_agent(*WRITES, "--kv-max-value-bytes=3MiB", "--min-session-ttl=2s", "--http-max-header-bytes=1MiB")
 
@@ -398,7 +414,8 @@ def test_a_transaction_has_128_operations_and_a_refusal_names_the_setting(stage)
         ("cas", 128, {}),
         ("set", 128, {"Value": b64("new")}),
         ("delete", 128, {}),
-        ("lock", 122, {"Flags": 1, "Session": session(stage)}),
+        ("lock", 128, {"Flags": 1, "Session": session(stage)}),
+        ("set", 128, {"Flags": 2}),
     ]:
         assert write(verb, count, **fields).status == 200, verb
     assert put(stage, "large", "v" * (1 << 20), headers={"Cookie": "c" * 100_000}).body is True
@@ -407,7 +424,6 @@ def test_a_transaction_has_128_operations_and_a_refusal_names_the_setting(stage)
     before = stage.api("/v1/kv/?recurse").body
     for advice, response in [
         ("limit=128", write("set", 129)),
-        ("--max-txn-ops", write("set", 128, Flags=2)),
         ("--max-request-bytes", put(stage, "large", "v" * (1600 << 10))),
         ("--max-request-bytes", put(stage, "large", "v" * (3 << 20))),
         ("--kv-max-value-bytes", put(stage, "large", "v" * (4 << 20))),

@@ -7,6 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from stage import kill, request, until
+from test_keys import Relay
 
 both_stores = pytest.mark.parametrize("stage", ["folkmoot", "etcd"], indirect=True)
 CONSUL_FILE = """
@@ -349,7 +350,7 @@ def test_an_outside_node_follows_generated_requests(stage):
 
 
 @both_stores
-def test_two_agents_fill_an_outside_node_and_one_request_removes_it(stage):
+def test_two_agents_fill_an_outside_node_and_each_change_of_it_is_atomic(stage):
     stage.start_agent()
     ports = [stage.http, start_second_agent(stage)[1]]
 
@@ -361,10 +362,20 @@ def test_two_agents_fill_an_outside_node_and_one_request_removes_it(stage):
         assert set(pool.map(register, range(140))) == {200}
     assert len(stage.api("/v1/catalog/node-services/db?consistent").body["Services"]) == 140
 
-    revision = stage.revision()
+    stage.stop_agent()
+    relay = Relay(stage)
+    stage.start_agent()
+    until(lambda: not stage.metric("view_stale"))
+
+    # The drain comes between the agent's read and its write, and hits the last key of the transaction.
+    last_key = "services/default/pg/99@db"
+    drained = stage.cli("get", last_key, "--print-value-only").replace('"UP"', '"DRAINING"')
+    relay.before_first(b"10.9.9.9", lambda: stage.store.put(last_key, drained))
     put(stage, "catalog/register", outside("db", Address="10.9.9.9"))
-    assert [row["Address"] for row in stage.api("/v1/catalog/service/pg").body] == ["10.9.9.9"] * 140
-    assert stage.revision() == revision + 1
+    assert [row["Address"] for row in stage.api("/v1/catalog/service/pg").body] == ["10.9.9.9"] * 139
+    assert health_for_sdks(stage, "pg/99@db") == "DRAINING"
+    records = json.loads(stage.cli("get", "services/default/pg/", "--prefix", "-w", "json"))["kvs"]
+    assert len({record["mod_revision"] for record in records}) == 1
 
     put(stage, "catalog/deregister", {"Node": "db"})
     assert stage.service_names() == []

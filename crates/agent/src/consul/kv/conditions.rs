@@ -12,8 +12,7 @@ use super::layout::Folder;
 use super::operations::{Effect, Operation, Verb};
 use super::snapshot::Snapshot;
 
-/// The store allows 128 conditions or operations, summed over the levels of nested transactions, and the writes need
-/// the rest. A transaction exceeds this number only with one condition for each key and session.
+/// Bounds the size of a request. A transaction exceeds this number only with one condition for each key and session.
 const CONDITIONS_MAX: usize = 104;
 
 /// The part of a snapshot that must still be true at the commit.

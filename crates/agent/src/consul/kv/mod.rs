@@ -42,6 +42,7 @@ use self::live::Live;
 use self::operations::{Commit, Operation, Outcome, Refusal, Verb, evaluate};
 use self::snapshot::{LoadError, Selection, Snapshot};
 use self::trouble::Trouble;
+use super::nesting::is_conflict;
 use crate::config::Config;
 use crate::error::{Error, Result};
 use crate::limits::{FairQueue, Owner, Permit, Width, family};
@@ -344,13 +345,15 @@ impl Store {
 
     /// Sends a transaction once. Returns `None`, after a pause, if it was not applied and another attempt may succeed.
     async fn commit(&self, caller: &Caller, transaction: Txn) -> Result<Option<TxnResponse>> {
+        let note_conflict = || {
+            KV_CONFLICTS.add(1);
+            caller.conflicts.fetch_add(1, Relaxed);
+            CONFLICT_PAUSE_MAX.mul_f64(rand::random())
+        };
         let pause = match Box::pin(self.client.commit(transaction)).await {
             Ok(response) if response.succeeded => return Ok(Some(response)),
-            Ok(_) => {
-                KV_CONFLICTS.add(1);
-                caller.conflicts.fetch_add(1, Relaxed);
-                CONFLICT_PAUSE_MAX.mul_f64(rand::random())
-            }
+            Ok(_) => note_conflict(),
+            Err(error) if is_conflict(&error) => note_conflict(),
             Err(error) if error.maybe_applied() || error.kind() == ErrorKind::ClusterReset => {
                 return Err(Error::internal(format!(
                     "no response from the store, the write may have been applied, read it to find out error={}",

@@ -20,7 +20,7 @@ pub fn transaction(snapshot: &Snapshot, effect: &Effect, conditions: Vec<Compare
     for tree in &effect.deleted_trees {
         writes.extend(delete_tree(tree, effect));
     }
-    nest(conditions, writes)
+    nest(conditions, writes, RESERVED)
 }
 
 /// Returns whether a transaction has made a new revision. A deletion of nothing makes none.

@@ -10,13 +10,13 @@ use std::time::Duration;
 
 use folkmoot_client::embedding::{is_over_limit, limit_reads};
 use folkmoot_client::recipes::registry::Instance;
-use folkmoot_client::{Client, Compare, Delete, Get, Is, KeyValue, Op, OpResponse, Put, Txn, TxnResponse};
+use folkmoot_client::{Client, Compare, Delete, Get, Is, KeyValue, Op, Put, Txn};
 use http::StatusCode;
 use serde_json::json;
 use tokio::time::timeout;
 
 use self::node::{Node, Service};
-use super::nesting::nest;
+use super::nesting::{is_conflict, nest};
 use crate::catalog::nodes::{self, AGENT_RECORD, OUTSIDE_RECORD};
 use crate::catalog::{Namespace, View};
 use crate::definition::outside::{Change, Request};
@@ -37,8 +37,6 @@ const KEY_COPIES: usize = 2;
 const READS_MAX: usize = 64;
 /// Limit of the keys that a request reads: those that the record lists, and those in the view. A full node has fewer.
 const CANDIDATES_MAX: usize = 4000;
-/// The conditions that guard a whole transaction. More would leave no room for the writes of a full node.
-const CONDITIONS_MAX: usize = 64;
 /// Limit for all attempts of a request, and then for its change to appear in the views.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(7);
 const VIEW_TIMEOUT: Duration = Duration::from_secs(2);
@@ -91,10 +89,17 @@ fn enlarged() -> Error {
     Error::internal("another client has enlarged the records of the node, delete them in the store")
 }
 
+fn write_error(error: Error) -> Error {
+    if error.status != StatusCode::SERVICE_UNAVAILABLE {
+        return error;
+    }
+    Error::unavailable(format!("the change may have been applied, repeat the request: {error}"))
+}
+
 /// Returns the transaction that writes the `changed` keys. `own` is the key of the node's record.
 ///
 /// Every change rewrites that record, so its revision orders the requests of all agents. The conditions on instances
-/// only guard against other clients, such as an operator's drain. Those that don't fit guard just their own write.
+/// only guard against other clients, such as an operator's drain.
 fn transaction(own: &String, changed: &[String], old: &BTreeMap<String, KeyValue>, new: &Records) -> Txn {
     let unchanged = |key: &String| {
         Compare::mod_revision(key.clone(), Is::Equal, old.get(key).map_or(0, |kv| kv.mod_revision))
@@ -104,25 +109,11 @@ fn transaction(own: &String, changed: &[String], old: &BTreeMap<String, KeyValue
         None => Op::from(Delete::new(key.clone())),
     };
 
-    let mut conditions = vec![unchanged(own)];
-    let mut writes = Vec::from_iter((!changed.is_empty()).then(|| write(own)));
-    for key in changed.iter().filter(|key| *key != own) {
-        if conditions.len() < CONDITIONS_MAX {
-            conditions.push(unchanged(key));
-            writes.push(write(key));
-        } else {
-            writes.push(Txn::new().when(unchanged(key)).and_then(write(key)).into());
-        }
-    }
-    nest(conditions, writes)
-}
-
-fn is_fully_applied(response: &TxnResponse) -> bool {
-    let is_applied = |response: &OpResponse| match response {
-        OpResponse::Txn(nested) => is_fully_applied(nested),
-        _ => true,
-    };
-    response.succeeded && response.responses.iter().all(is_applied)
+    let instances = changed.iter().filter(|key| *key != own);
+    let keys = [own].into_iter().chain(instances);
+    let conditions = keys.clone().map(unchanged).collect();
+    let writes = if changed.is_empty() { Vec::new() } else { keys.map(write).collect() };
+    nest(conditions, writes, own)
 }
 
 impl Writer<'_> {
@@ -174,17 +165,16 @@ impl Writer<'_> {
             txn = txn.or_else(Get::new(key.clone()));
         }
 
-        let response = self.client.commit(txn).await.map_err(|error| match Error::from(error) {
-            error if error.status != StatusCode::SERVICE_UNAVAILABLE => error,
-            error => {
-                Error::unavailable(format!("the change may have been applied, repeat the request: {error}"))
-            }
-        })?;
+        let response = match self.client.commit(txn).await {
+            Ok(response) => response,
+            Err(error) if is_conflict(&error) => return Ok(None),
+            Err(error) => return Err(write_error(error.into())),
+        };
         if let Some(kv) = response.get(0).and_then(|get| get.first()).filter(|kv| kv.lease != 0) {
             let text = format!("a running process has registered this instance key={:?}", kv.key_text());
             return Err(Error::new(StatusCode::CONFLICT, text));
         }
-        Ok(is_fully_applied(&response).then_some((response.header.revision, changed)))
+        Ok(response.succeeded.then_some((response.header.revision, changed)))
     }
 
     async fn get(&self, keys: &[String]) -> Result<Vec<Option<KeyValue>>> {
