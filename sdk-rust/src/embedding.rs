@@ -16,6 +16,8 @@ use crate::kv::Keys;
 #[doc(hidden)]
 pub use crate::outage::{Acceptance, is_outage};
 #[doc(hidden)]
+pub use crate::pages::is_too_large;
+#[doc(hidden)]
 pub use crate::transport::password::PasswordSource;
 #[doc(hidden)]
 pub use crate::transport::read_limit::{is_over_limit, limit_reads};

@@ -25,8 +25,8 @@ pub(crate) fn too_large(key: &[u8], bytes_max: usize) -> Error {
     Error::new(ErrorKind::ResourceExhausted, format!("{TOO_LARGE} key={:?} limit={bytes_max}", short(key)))
 }
 
-/// Returns whether [`too_large`] has made this error.
-pub(crate) fn is_too_large(error: &Error) -> bool {
+/// Returns whether a read has failed because its keys exceed the limit of a view.
+pub fn is_too_large(error: &Error) -> bool {
     error.message().starts_with(TOO_LARGE)
 }
 

@@ -91,5 +91,6 @@ metrics! {
     FAILING_KV_TASKS "failing_kv_tasks" "Background tasks for keys and sessions that fail; the log has the reason.";
     DAMAGED_KV_RECORDS "damaged_kv_records_total" "Reads of a damaged record of flags, of a lock or of a session.";
     BROKEN_LISTINGS "broken_listings_total" "Listings of keys that failed after their response had begun.";
+    KEYS_UNCOPIED_SINCE "keys_uncopied_since_seconds" "Unix time since which writable keys don't fit into memory, or 0.";
     SKIPPED_KEYS "skipped_keys_total" "Keys below --kv-prefix that were skipped for their size or for lack of room.";
 }

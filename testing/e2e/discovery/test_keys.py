@@ -337,6 +337,21 @@ def test_the_sessions_of_many_creators_end_at_the_limit_and_can_be_listed(stage,
     until(lambda: stage.metric("sessions") == created)
 
 
+def test_an_agent_is_ready_without_reading_all_keys_that_exceed_its_memory(stage):
+    for start in range(0, 1500, 100):
+        puts = [{"key": b64(f"consul/vault/{at:04}"), "value": b64("v" * 4000)} for at in range(start, start + 100)]
+        stage.store.call("kv/txn", success=[{"request_put": one} for one in puts])
+    relay = Relay(stage)
+    requests = []
+    relay.on_request = requests.append
+
+    # The copy has room for 500 keys. A request for a page names the last key of the previous one.
+    stage.start_agent(*WRITES, "--max-memory-bytes=64MiB")
+    assert b"consul/vault/1" not in b"".join(requests)
+    assert stage.metric("keys_uncopied_since_seconds") and "stale reads fail" in stage.log("agent")
+    assert len(stage.api("/v1/kv/vault/?keys&stale").body) == 1500
+
+
 def test_keys_beyond_the_agents_memory_are_read_listed_and_watched(stage):
     stage.start_agent(*WRITES, "--max-memory-bytes=67108864")
     value = "v" * (512 << 10)
@@ -344,7 +359,7 @@ def test_keys_beyond_the_agents_memory_are_read_listed_and_watched(stage):
         assert put(stage, f"vault/{number}", value).body is True
     for folder in "abc":
         txn(stage, *({"Verb": "set", "Key": f"vault/{folder}/{number}"} for number in range(64)))
-    until(lambda: stage.metric("skipped_keys_total") > 0)
+    until(lambda: stage.metric("keys_uncopied_since_seconds"))
 
     assert all(stage.api(f"/v1/kv/vault/{number}?raw&stale").body == value for number in range(6))
     names = stage.api("/v1/kv/vault/?keys&separator=/").body

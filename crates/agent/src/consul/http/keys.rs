@@ -72,6 +72,14 @@ impl Keys {
         self.is_ready = true;
     }
 
+    /// Frees all keys, because they don't fit. Reads go to the store until the next snapshot.
+    pub fn give_up(&mut self) {
+        self.values.clear();
+        self.reserved.clear();
+        self.is_partial = true;
+        self.is_ready = true;
+    }
+
     /// Applies one change of the store: the keys that were put, and those that are gone.
     pub fn apply(&mut self, prefix: &str, revision: i64, put: &[KeyValue], gone: &[KeyValue]) {
         let index_min = self.next_index_min();

@@ -4,9 +4,10 @@
 use std::convert::Infallible;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
+use folkmoot_client::embedding::is_too_large;
 use folkmoot_client::{PrefixView, ViewEvent};
 use http::StatusCode;
 use serde_json::json;
@@ -26,10 +27,12 @@ use crate::consul::kv::tree::{Cursor, folder_of};
 use crate::consul::kv::{Changes, HOLD_TIME, Store};
 use crate::error::{Error, Result};
 use crate::limits::Account;
-use crate::metrics::SKIPPED_KEYS;
+use crate::metrics::{KEYS_UNCOPIED_SINCE, SKIPPED_KEYS};
 
 /// Pause after a failed read of the keys.
 const FOLLOW_RETRY: Duration = Duration::from_secs(1);
+/// Pause before the agent tests again whether the keys fit into its memory.
+const TOO_LARGE_RETRY: Duration = Duration::from_secs(300);
 
 /// A read of keys.
 #[derive(Clone, Debug)]
@@ -225,6 +228,12 @@ impl Api {
         let mut last_kind = None;
         loop {
             let Err(error) = self.watch_keys(prefix).await;
+            if self.kv.is_some() && is_too_large(&error) {
+                self.give_up_copy();
+                tokio::time::sleep(TOO_LARGE_RETRY).await;
+                continue;
+            }
+
             if last_kind != Some(error.kind()) {
                 last_kind = Some(error.kind());
                 tracing::warn!(%error, "cannot read --kv-prefix, will retry");
@@ -234,8 +243,23 @@ impl Api {
         }
     }
 
+    fn give_up_copy(&self) {
+        if !self.keys.borrow().is_partial {
+            KEYS_UNCOPIED_SINCE.set(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs());
+            tracing::warn!(
+                limit_bytes = self.config.budget().keys_bytes,
+                "keys don't fit into memory, so stale reads fail in an outage, raise --max-memory-bytes to avoid that"
+            );
+        }
+        self.keys.send_modify(Keys::give_up);
+    }
+
+    /// With `--kv-writes`, only a complete copy is of use. So that read ends at the limit, however many keys follow.
     async fn open_keys(&self, prefix: &str) -> folkmoot_client::Result<PrefixView> {
         let client = self.client.with_view_limit(self.config.budget().keys_bytes);
+        if self.kv.is_some() {
+            return PrefixView::open(&client, prefix).await;
+        }
         PrefixView::open_shared(&client, prefix, self.config.kv_max_value_bytes).await
     }
 
@@ -243,6 +267,7 @@ impl Api {
     async fn watch_keys(&self, prefix: &str) -> folkmoot_client::Result<Infallible> {
         let mut view = self.open_keys(prefix).await?;
         SKIPPED_KEYS.add(view.skipped());
+        KEYS_UNCOPIED_SINCE.set(0);
         self.keys.send_modify(|keys| {
             keys.replace(prefix, view.revision(), view.values());
             keys.is_partial = view.is_partial();
@@ -281,7 +306,7 @@ impl Api {
         Ok(())
     }
 
-    /// Fails until the keys have been read. `/readyz` shows the error without a token, so it names no key.
+    /// Fails until reads of keys can be answered. `/readyz` shows the error without a token, so it names no key.
     pub(super) fn require_keys(&self) -> Result<()> {
         let keys = self.keys.borrow();
         if keys.is_ready {
