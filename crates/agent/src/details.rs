@@ -16,12 +16,14 @@ use crate::error::{Error, Result};
 pub const ATTRIBUTE: &str = "consul-details";
 const HOST_BYTES_MAX: usize = 254;
 const NODE_NAME_BYTES_MAX: usize = 255;
-/// Limit of [`NodeDetails`] as JSON, without maintenance. Each instance of the node repeats them.
-const NODE_BYTES_MAX: usize = 8 << 10;
-/// Checks of one instance.
-pub const CHECKS_MAX: usize = 16;
-/// The checks from files, those from the HTTP API, and maintenance.
-const NODE_CHECKS_MAX: usize = 2 * CHECKS_MAX + 1;
+/// Limit of [`NodeDetails::bytes`]. Consul allows 40 KiB of meta data, and the node must fit into one record.
+const NODE_BYTES_MAX: usize = 48 << 10;
+/// Checks of one instance. A record has room for one more, which stands for maintenance.
+pub const CHECKS_MAX: usize = 31;
+/// Checks of a node from one origin: files, or the HTTP API.
+pub const NODE_PART_CHECKS_MAX: usize = 64;
+/// The checks from both origins, and maintenance.
+const NODE_CHECKS_MAX: usize = 2 * NODE_PART_CHECKS_MAX + 1;
 const DEFAULT_WARNING_WEIGHT: u32 = 1;
 
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -80,14 +82,16 @@ impl NodeDetails {
         meta
     }
 
-    /// Returns the size as JSON. It depends on no status, so that a full node can still fail or enter maintenance.
+    /// Returns the size in a record. It depends on no status, so that a full node can still fail or enter maintenance.
     pub fn bytes(&self) -> usize {
         let mut healthy = self.clone();
         healthy.checks.retain(|check| check.state.status != Health::Maintenance);
         for check in &mut healthy.checks {
             check.state.status = Health::Up;
         }
-        serde_json::to_vec(&healthy).map_or(0, |json| json.len())
+        // The attribute is a string, so the record escapes this JSON once more.
+        let attribute = serde_json::to_string(&healthy).unwrap_or_default();
+        Value::String(attribute).to_string().len()
     }
 
     pub fn check_size(&self) -> Result<()> {

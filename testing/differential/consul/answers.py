@@ -138,7 +138,7 @@ ODD_FIELDS = {
     "a name with a slash": [{"Name": "a/b"}],
     "an IPv6 address in brackets": [{"Address": "[2001:db8::1]"}],
     "Meta beyond Consul's limits": [{"Meta": {"a.b": "1"}}, {"Meta": {"a": "x" * 513}}],
-    "over 16 checks or 256 tags": [{"Checks": [TTL] * 17}, {"Tags": ["a"] * 257}],
+    "over 31 checks or 256 tags": [{"Checks": [TTL] * 32}, {"Tags": ["a"] * 257}],
     "an empty check or duration": [{"Checks": [{}]}, {"Check": TTL | {"Interval": ""}}],
     "a repeated check id": [{"Checks": [TTL | {"CheckID": "twice"}] * 2}],
     "two targets in a check": [{"Check": HTTP | TCP}],

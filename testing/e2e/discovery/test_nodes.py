@@ -394,7 +394,7 @@ def test_an_outside_host_name_is_an_alias_and_keeps_its_drain(stage):
         (400, outside("a/b")),
         (400, outside("db", Address="http://db")),
         (400, outside("db", Check={"Name": "c", "ServiceID": "unknown"})),
-        (400, outside("db", NodeMeta={"large": "x" * 9000})),
+        (400, outside("db", NodeMeta={"large": "x" * 50_000})),
     ]:
         assert stage.api("/v1/catalog/register", refused).status == status
     assert "or a port" in stage.api("/v1/catalog/register", outside("db", Address="db:5432")).body
@@ -438,7 +438,28 @@ def test_a_full_record_still_receives_the_health_of_its_node(stage):
     stage.register(Name="web", Meta={"padding": "x" * 62_000})
     put(stage, "agent/check/register", {"Name": "load", "TTL": "1h", "Notes": "x" * 7000})
     assert stage.statuses("web") == ["critical"]
-    assert stage.api("/v1/agent/check/register", {"Name": "more", "TTL": "1h", "Notes": "x" * 7000}).status == 400
+    assert stage.api("/v1/agent/check/register", {"Name": "more", "TTL": "1h", "Notes": "x" * 43_000}).status == 400
+
+
+def test_a_node_has_room_for_consuls_largest_meta_data_and_for_many_checks(stage):
+    meta = {f"{at:0128}": "v" * 512 for at in range(64)}
+    of_file = [{"id": f"c{at}", "ttl": "1h"} for at in range(64)]
+    stage.write("consul.d/node.json", {"node_meta": meta})
+    stage.start_agent("--services-dir=consul.d")
+    stage.register(Name="web", Checks=[{"TTL": "1h"}] * 31)
+    put(stage, "agent/service/maintenance/web?enable=true")
+    put(stage, "catalog/register", outside("db", NodeMeta=meta, Service={"Service": "pg"}))
+
+    for service in "web", "pg":
+        assert meta.items() <= stage.api(f"/v1/catalog/service/{service}").body[0]["NodeMeta"].items()
+    assert len(stage.statuses("web")) == 32
+
+    stage.write("consul.d/node.json", {"checks": of_file})
+    put(stage, "agent/reload")
+    until(lambda: {check["id"] for check in of_file} <= checks(stage, "n1").keys())
+
+    # Each quote takes four bytes in the record, which couldn't hold this node.
+    assert stage.api("/v1/agent/check/register", {"Name": "q", "TTL": "1h", "Notes": '"' * 16_000}).status == 400
 
 
 def test_the_parts_that_are_left_out_are_named(stage):

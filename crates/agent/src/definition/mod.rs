@@ -21,7 +21,7 @@ pub use self::check::{Check, CheckKind};
 pub(crate) use self::fields::{Fields, parse_duration};
 use self::fields::{Ignored, Search, unsupported, wrong};
 pub use self::file::{ServiceFile, Syntax};
-use crate::details::{CHECKS_MAX, Locality, NamedPort, ServiceDetails, TaggedAddress};
+use crate::details::{CHECKS_MAX, Locality, NODE_PART_CHECKS_MAX, NamedPort, ServiceDetails, TaggedAddress};
 use crate::error::{Error, Result};
 use crate::limits::{Owner, family};
 
@@ -122,9 +122,10 @@ impl Definition {
 
     /// Adds a check. Fails if there are too many, or if its id is repeated or reserved.
     pub(crate) fn add(&mut self, check: Check) -> Result<()> {
-        if self.checks.len() == CHECKS_MAX {
+        let checks_max = if node::is_node(&self.instance.id) { NODE_PART_CHECKS_MAX } else { CHECKS_MAX };
+        if self.checks.len() == checks_max {
             return Err(Error::invalid(format!(
-                "too many checks for one instance or node, remove some limit={CHECKS_MAX}"
+                "too many checks for one instance or node, remove some limit={checks_max}"
             )));
         }
         // Gateways go by these ids alone, so one instance's check could take other instances out of service.
