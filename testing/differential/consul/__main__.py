@@ -20,7 +20,7 @@ import checks
 import nodes
 import table
 import writes
-from sides import Run, start_pair
+from sides import Run, UnexpectedResponse, start_pair
 from stage import Stage, harness
 
 FULL_RUN_CASES = 7500
@@ -96,7 +96,7 @@ class Comparison:
         try:
             await asyncio.wait_for(kind_of(seed)(run), HANG_SECONDS)
             run.note("end", {})
-        except (TimeoutError, OSError, EOFError) as error:
+        except (TimeoutError, OSError, EOFError, UnexpectedResponse) as error:
             # The name of the side makes this a difference, even if both sides fail alike.
             run.note("end", {"failure": f"{type(side).__name__}: {error!r}"})
         await asyncio.wait_for(run.clean_up(), HANG_SECONDS)

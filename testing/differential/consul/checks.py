@@ -91,14 +91,14 @@ def statuses(checks):
 async def current_status(run):
     # This request changes nothing, but returns only when the catalog has the agent's state.
     await run.side.send("PUT", f"agent/service/maintenance/{run.name}?enable=false")
-    return statuses(await run.side.send("GET", f"health/checks/{run.name}?consistent"))
+    return statuses(await run.side.read(f"health/checks/{run.name}?consistent"))
 
 
 async def status_after(run, old):
     """Waits until the status is no longer `old`. The result is empty if the instance is gone."""
     index = 0
     while True:
-        result = await run.side.send("GET", f"health/service/{run.name}?index={index}")
+        result = await run.side.read(f"health/service/{run.name}?index={index}")
         status = " ".join(check["Status"] for row in result.body for check in row["Checks"] if check["ServiceID"])
         if status != old:
             return status

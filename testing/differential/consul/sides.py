@@ -31,6 +31,10 @@ ARBITRARY = {
 """Fields whose values also differ between two Consuls. Only their type and their form are compared."""
 
 
+class UnexpectedResponse(Exception):
+    """A read that a case depends on has failed."""
+
+
 async def read_head(reader):
     """Returns the words of the first line of an HTTP message, and its headers."""
     first, *lines = (await reader.readuntil(b"\r\n\r\n")).decode().strip().split("\r\n")
@@ -69,6 +73,13 @@ class Http:
 
         is_json = data and "json" in headers.get("Content-Type", "")
         return Response(int(words[1]), json.loads(data) if is_json else data.decode("latin-1"), headers)
+
+    async def read(self, path):
+        """Sends a GET that must succeed."""
+        response = await self.send("GET", path)
+        if response.status != 200:
+            raise UnexpectedResponse(path, response.status, response.body)
+        return response
 
     @staticmethod
     async def read_body(reader, headers):
