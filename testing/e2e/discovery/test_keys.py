@@ -435,6 +435,7 @@ def test_a_transaction_has_128_operations_and_a_refusal_names_the_setting(stage)
         assert write(verb, count, **fields).status == 200, verb
     assert put(stage, "large", "v" * (1 << 20), headers={"Cookie": "c" * 100_000}).body is True
     until(lambda: len(stage.api("/v1/kv/large?raw&stale").body) == 1 << 20)
+    assert txn(stage, *[{"Verb": "set", "Key": "large"}] * 128).status == 200
 
     before = stage.api("/v1/kv/?recurse").body
     for advice, response in [

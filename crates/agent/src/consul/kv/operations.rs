@@ -120,10 +120,14 @@ pub struct Outcome {
 /// Returns the records on which the outcome of operations depends.
 pub fn selection(operations: &[Operation]) -> Selection {
     let mut selection = Selection::default();
+    let mut selected = BTreeSet::new();
     for Operation { verb, key, session, .. } in operations {
         match verb {
             Verb::DeleteTree | Verb::GetTree => selection.add_locks(key),
-            _ => selection.add_entry(key),
+            // Only these repeat a value in the response, and so count towards the limit each time.
+            Verb::Get | Verb::GetOrEmpty => selection.add_entry(key),
+            _ if selected.insert(key) => selection.add_entry(key),
+            _ => {}
         }
         if *verb == Verb::Lock {
             selection.keys.extend([Folder::Delays.key(key), Folder::Sessions.key(session)]);
