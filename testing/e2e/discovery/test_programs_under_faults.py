@@ -301,7 +301,7 @@ def test_programs_keep_their_data_and_leases(stage, name, fault):
 
     if name == "folkmoot":
         for program, result in results.items():
-            # No other fault leaves the store unavailable for long enough to reach a program's timeout.
+            # A write can commit while the disks stall one by one, and then holds up renewals (docs/open.md).
             assert not result.violations(may_give_up=fault is stall_all_disks), f"{program}, logs in {stage.folder}"
 
 
