@@ -66,8 +66,8 @@ pub fn resolve(
     let root = variables.remove(IMAGE_ROOT).map(PathBuf::from);
     let is_in_image = root.is_some();
     let Some(root) = root else {
-        let chosen = choose_protected(flags, variables, is_in_image)?;
-        volumes::refuse_etcd_data(&chosen.config, is_in_image)?;
+        let mut chosen = choose_protected(flags, variables, is_in_image)?;
+        chosen.config.data_dir = volumes::member_dir(&chosen.config, None)?;
         return Ok(Start { chosen, user: None });
     };
 
@@ -83,7 +83,7 @@ pub fn resolve(
     let mut chosen = choose_protected(flags, variables, is_in_image)?;
     chosen.config.compact_near_quota.get_or_insert(true);
     place_data_dir(image, &root, &volumes, &mut chosen);
-    chosen.config.data_dir = volumes.member_dir(&chosen.config)?;
+    chosen.config.data_dir = volumes::member_dir(&chosen.config, Some(&volumes))?;
 
     // etcd's image runs as root, so its certificates and volumes may be closed to anyone else.
     let member = chosen.config.data_dir.join("member");

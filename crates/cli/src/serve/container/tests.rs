@@ -296,3 +296,37 @@ fn etcd_data_is_not_ignored_once_the_member_has_its_own() {
         }
     }
 }
+
+#[test]
+fn an_import_is_used_everywhere_unless_etcd_has_run_since() {
+    let container = Container::with_volume("data");
+    let dir = container.0.path().join("data");
+    let imported = dir.join("imported.folkmoot");
+    let starts = || {
+        let variables = [&dir, &imported].map(|given| format!("ETCD_DATA_DIR={}", given.display()));
+        variables.into_iter().flat_map(|variable| [on_host(&variable), container.start(&variable)])
+    };
+
+    container.write("data/imported.folkmoot/member/meta", "");
+    for start in starts() {
+        assert_eq!(start.expect("finds the import").data_dir, imported);
+    }
+
+    container.write("data/member/snap/db", "");
+    let meta = fs::File::open(imported.join("member/meta")).expect("exists");
+    meta.set_modified(std::time::UNIX_EPOCH).expect("is changed");
+    for start in starts() {
+        assert!(start.expect_err("is outdated").contains("has changed since it was imported"));
+    }
+}
+
+#[test]
+fn an_import_on_another_volume_is_not_ignored() {
+    let container = Container::with_volume("data");
+    container.write("data/imported.folkmoot/member/meta", "");
+
+    let reason = container.start("").expect_err("would start empty");
+
+    let advice = format!("set the data directory to {},", container.0.path().join("data").display());
+    assert!(reason.contains(&advice), "{reason}");
+}

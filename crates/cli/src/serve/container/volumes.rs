@@ -43,36 +43,57 @@ impl Volumes {
         self.0.iter().any(|volume| path.starts_with(volume))
     }
 
-    /// Returns the directory to start on: the configured one, or the import inside it.
-    ///
-    /// # Errors
-    /// Starting would ignore etcd's data. The message says how to import it.
-    pub fn member_dir(&self, config: &Config) -> Result<PathBuf, String> {
-        let dir = &config.data_dir;
-        let imported = dir.join(IMPORTED);
-        // The server reports or repairs a damaged directory.
-        let is_imported = imported.exists() && DataDir::has_data(&imported).unwrap_or(true);
-        if is_imported {
-            check_import_is_current(dir, &imported)?;
-            return Ok(imported);
-        }
+    /// Fails if a volume has etcd's data or an import of it, which a start on the data directory would ignore.
+    fn refuse_other_data(&self, config: &Config) -> Result<(), String> {
+        let Some(found) = self.0.iter().find_map(|volume| find_old_data_dir(volume, SEARCH_DEPTH)) else {
+            return Ok(());
+        };
 
-        let is_in_image = true;
-        refuse_etcd_data(config, is_in_image)?;
-        if let Some(found) = self.0.iter().find_map(|volume| find_etcd_data(volume, SEARCH_DEPTH)) {
+        let place = found.display();
+        if has_import(&found) {
             return Err(format!(
-                "a volume has etcd's data outside the data directory: unmount it if you don't need it or have \
-                 imported it, or set the data directory to {} and {}",
-                found.display(),
-                import_advice(config, &found, is_in_image)
+                "a volume has imported data outside the data directory: set the data directory to {place}, or \
+                 unmount the volume if you don't need it"
             ));
         }
-        Ok(dir.clone())
+        let is_in_image = true;
+        Err(format!(
+            "a volume has etcd's data outside the data directory: unmount it if you don't need it or have imported \
+             it, or set the data directory to {place} and {}",
+            import_advice(config, &found, is_in_image)
+        ))
     }
 }
 
+/// Returns the directory to start on: the configured one, or the import inside it. Only a container has `volumes`.
+///
+/// # Errors
+/// Starting would ignore etcd's data or an import of it, or serve an outdated import. The message says what to do.
+pub fn member_dir(config: &Config, volumes: Option<&Volumes>) -> Result<PathBuf, String> {
+    let dir = &config.data_dir;
+    // The import may also be named directly.
+    let etcd_dir = dir.parent().filter(|_| dir.ends_with(IMPORTED)).unwrap_or(dir);
+    if has_import(etcd_dir) {
+        let imported = etcd_dir.join(IMPORTED);
+        check_import_is_current(etcd_dir, &imported)?;
+        return Ok(imported);
+    }
+
+    refuse_etcd_data(config, volumes.is_some())?;
+    if let Some(volumes) = volumes {
+        volumes.refuse_other_data(config)?;
+    }
+    Ok(dir.clone())
+}
+
+fn has_import(dir: &Path) -> bool {
+    let imported = dir.join(IMPORTED);
+    // The server reports or repairs a damaged directory.
+    imported.exists() && DataDir::has_data(&imported).unwrap_or(true)
+}
+
 /// Fails if the data directory has etcd's data. The message says how to import it.
-pub fn refuse_etcd_data(config: &Config, is_in_image: bool) -> Result<(), String> {
+fn refuse_etcd_data(config: &Config, is_in_image: bool) -> Result<(), String> {
     let dir = &config.data_dir;
     if !etcd::has_data(dir) {
         return Ok(());
@@ -95,13 +116,14 @@ pub fn has_member(dir: &Path) -> bool {
     dir.join(MEMBER_META).exists() || dir.join(IMPORTED).join(MEMBER_META).exists()
 }
 
-fn find_etcd_data(dir: &Path, depth: usize) -> Option<PathBuf> {
-    if etcd::has_data(dir) {
+/// Returns a directory that has etcd's data, or an import of it.
+fn find_old_data_dir(dir: &Path, depth: usize) -> Option<PathBuf> {
+    if etcd::has_data(dir) || has_import(dir) {
         return Some(dir.to_owned());
     }
     let depth = depth.checked_sub(1)?;
     let mut entries = dir.read_dir().ok()?.take(SEARCH_ENTRIES_MAX).flatten();
-    entries.find_map(|entry| find_etcd_data(&entry.path(), depth))
+    entries.find_map(|entry| find_old_data_dir(&entry.path(), depth))
 }
 
 /// Fails if etcd has run on `dir` since the import, as it does when someone switches back to the old image.
@@ -143,7 +165,7 @@ fn import_advice(config: &Config, dir: &Path, is_in_image: bool) -> String {
         let mount = if needs_snapshot { format!(" -v ./etcd.db:{SNAPSHOT}") } else { String::new() };
         format!("as with `docker compose run --rm --user {user}{mount} SERVICE COMMAND`")
     } else {
-        "and then start with its --data-dir".to_owned()
+        "and then start again".to_owned()
     };
     if !needs_snapshot {
         let source = shell_word(&text(dir));
