@@ -168,6 +168,7 @@ fn choose_protected(
     let mut chosen = choose(flags, variables.clone().into_iter().collect())?;
     login.apply(&mut chosen.config)?;
     protection::check_settings(&variables, &chosen)?;
+    protection::check_listeners(&mut chosen, is_in_image)?;
     protection::refuse_unknown(&variables, &chosen, is_in_image)?;
     Ok(chosen)
 }

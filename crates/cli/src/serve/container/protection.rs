@@ -4,7 +4,7 @@ use folkmoot_server::config::{Config, Password, Secret};
 
 use super::names::{self, Protection};
 use super::{Variables, has_prefix, is_yes};
-use crate::serve::settings::{ResolvedConfig, Setting, VARIABLE_PREFIXES};
+use crate::serve::settings::{ResolvedConfig, SETTINGS, Setting, VARIABLE_PREFIXES};
 
 /// Bitnami's permission to start without a password.
 pub const ALLOW_OPEN: &str = "ALLOW_NONE_AUTHENTICATION";
@@ -72,18 +72,43 @@ pub fn check_settings(variables: &Variables, chosen: &ResolvedConfig) -> Result<
             ));
         }
 
-        let (flag, urls, urls_flag) = match setting.flag.strip_prefix("peer-") {
-            Some(flag) => (flag, &chosen.config.listen_peer_urls, "--listen-peer-urls"),
-            None => (setting.flag, &chosen.config.listen_client_urls, "--listen-client-urls"),
-        };
-        let has_tls = urls.iter().any(|url| url.starts_with("https:") || url.starts_with("unixs:"));
-        if TLS_SETTINGS.contains(&flag) && !has_tls {
+        if let Some(urls_flag) = listener_without_tls(setting.flag, &chosen.config) {
             return Err(format!(
                 "{name} has no effect without TLS: use https in {urls_flag}, or unset the variable"
             ));
         }
     }
     Ok(())
+}
+
+/// Looks for TLS settings without a TLS listener in flags and in a configuration file. On a host they only get a
+/// warning, so that etcd's command lines keep working.
+pub fn check_listeners(chosen: &mut ResolvedConfig, is_in_image: bool) -> Result<(), String> {
+    for setting in SETTINGS {
+        let Some(urls_flag) = listener_without_tls(setting.flag, &chosen.config) else { continue };
+        if chosen.value(setting.flag).is_none_or(|value| value.is_empty() || names::is_off(value)) {
+            continue;
+        }
+
+        let flag = format!("--{}", setting.flag);
+        let problem =
+            format!("{flag} has no effect without TLS: use https in {urls_flag}, or remove the setting");
+        if is_in_image {
+            return Err(problem);
+        }
+        chosen.warnings.push((flag, problem));
+    }
+    Ok(())
+}
+
+/// If `flag` needs a TLS listener and has none, returns the flag of the listeners.
+fn listener_without_tls(flag: &str, config: &Config) -> Option<&'static str> {
+    let (flag, urls, urls_flag) = match flag.strip_prefix("peer-") {
+        Some(flag) => (flag, &config.listen_peer_urls, "--listen-peer-urls"),
+        None => (flag, &config.listen_client_urls, "--listen-client-urls"),
+    };
+    let has_tls = urls.iter().any(|url| url.starts_with("https:") || url.starts_with("unixs:"));
+    (TLS_SETTINGS.contains(&flag) && !has_tls).then_some(urls_flag)
 }
 
 /// Fails if a variable that is not a setting seems to ask for protection that `chosen` may lack.
