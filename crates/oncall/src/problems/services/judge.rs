@@ -128,7 +128,7 @@ impl Case<'_> {
                 let has_lasted = |since| self.has_lasted(since, self.threshold(kind));
                 let is_due = has_lasted(start)
                     || has_lasted(self.start_of_outage(census))
-                    || has_lasted(self.start(census, |before, _| before.healthy >= self.minimum));
+                    || has_lasted(self.start_of_shortage(census));
                 let last = self.service.departure.as_ref().map(|last| last.id.as_str());
                 is_due.then(|| self.problem(kind, start, cause + self.fallback_note()).about_instance(last))
             }
@@ -154,13 +154,34 @@ impl Case<'_> {
     }
 
     /// Returns the moment since which no instance has been healthy.
-    fn start_of_outage(&self, census: Census) -> Moment {
-        // An orderly absence is no part of the outage, but the time after a crash is.
-        self.start(census, |before, previous| {
-            let was_absent_in_order =
-                before.unready == 0 && previous.is_none_or(|step| step.failure.is_none());
-            before.healthy > 0 || was_absent_in_order
-        })
+    ///
+    /// An orderly absence is no part of the outage, unless it's a short one between two unready instances. Otherwise a
+    /// supervisor that keeps restarting a broken service would look like a series of deployments.
+    fn start_of_outage(&self, mut census: Census) -> Moment {
+        let restart_time_max = self.threshold(ProblemKind::ServiceDown).saturating_mul(REPLACEMENT_FACTOR);
+        let mut end_of_absence: Option<Moment> = None;
+
+        let mut steps = self.service.steps.iter().rev().peekable();
+        while let Some(step) = steps.next() {
+            census = census.before(step);
+            if census.healthy > 0 {
+                return end_of_absence.unwrap_or(step.at);
+            }
+
+            if let Some(end) = end_of_absence
+                && end.time_ms.is_none_or(|end_ms| has_lasted(step.at.time_ms, restart_time_max, end_ms))
+            {
+                return end;
+            }
+
+            let follows_crash = steps.peek().is_some_and(|previous| previous.failure.is_some());
+            if census.unready > 0 {
+                end_of_absence = None;
+            } else if !follows_crash {
+                end_of_absence.get_or_insert(step.at);
+            }
+        }
+        end_of_absence.unwrap_or_else(|| self.start_before_steps())
     }
 
     /// Returns the problem of a service that has starting or failing instances, and no healthy one.
@@ -196,7 +217,7 @@ impl Case<'_> {
         }
         let kind = ProblemKind::ServiceBelowMinimum;
         let threshold = self.threshold(kind);
-        let start = self.start(census, |before, _| before.healthy >= self.minimum);
+        let start = self.start_of_shortage(census);
 
         // A deployment drains an instance, stops it, and only then starts its successor.
         let changing = self.service.count(State::Starting) + self.service.count(State::Draining);
@@ -225,13 +246,11 @@ impl Case<'_> {
         Some(self.problem(kind, start, cause).about_instance(instance))
     }
 
-    /// Returns the moment since which the service has been in trouble. `was_well` receives the numbers before a step,
-    /// and the previous step.
-    fn start(&self, mut census: Census, was_well: impl Fn(Census, Option<&Step>) -> bool) -> Moment {
-        let mut steps = self.service.steps.iter().rev().peekable();
-        while let Some(step) = steps.next() {
+    /// Returns the moment since which fewer instances than the minimum have been healthy.
+    fn start_of_shortage(&self, mut census: Census) -> Moment {
+        for step in self.service.steps.iter().rev() {
             census = census.before(step);
-            if was_well(census, steps.peek().copied()) {
+            if census.healthy >= self.minimum {
                 return step.at;
             }
         }

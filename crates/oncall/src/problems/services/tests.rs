@@ -266,6 +266,31 @@ fn a_start_gets_a_minute_unless_it_follows_a_crash() {
 }
 
 #[test]
+fn orderly_restarts_of_a_service_that_stays_broken_hide_no_outage() {
+    for (minimum, run_seconds, pause_seconds) in [(0, 30, 1), (1, 30, 1), (0, 5, 0), (1, 10, 59), (0, 50, 40)]
+    {
+        for health in ["DOWN", "STARTING"] {
+            let case = format!("{health} minimum={minimum} run={run_seconds} pause={pause_seconds}");
+            let mut story = Story::declared(minimum);
+            story.set("a", "UP").set("a", health).skip(60);
+
+            for _ in 0..30 {
+                story.set("a", "DRAINING").stop("a").skip(pause_seconds).set("a", "STARTING");
+                assert_eq!(story.kinds(), [ServiceDown], "{case}");
+                if story.window_begins_ms() < START_MS {
+                    assert_eq!(story.incident_start_ms(), Some(START_MS), "{case}");
+                }
+                assert_eq!(story.skip(run_seconds).kinds(), [ServiceDown], "{case}");
+            }
+
+            // A service that was switched off gets a new chance.
+            story.stop("a").skip(60).set("a", "STARTING");
+            assert_eq!(story.skip(59).kinds(), [], "{case}");
+        }
+    }
+}
+
+#[test]
 fn a_shortage_keeps_its_start_while_it_deepens() {
     let mut story = Story::declared(3);
     let first = story.set("a", "UP").set("b", "UP").set("c", "UP").crash("c").wait(10).problems();
