@@ -622,16 +622,46 @@ fn a_leader_with_a_stuck_disk_is_replaced_once_the_other_disks_recover() {
 }
 
 #[test]
-fn a_leader_with_a_stuck_disk_does_not_wait_for_a_voter_that_it_cannot_reach() {
-    let (mut cluster, leader) = settled();
-    let leader_id = cluster.hosts[leader].id;
-    cluster.cut_pair = Some((leader_id, cluster.hosts[(leader + 1) % 3].id));
-    cluster.stuck = vec![leader_id];
+fn a_leader_with_a_stuck_disk_stays_if_another_voter_is_down_or_was_stuck_before() {
+    for is_down in [true, false] {
+        let (mut cluster, first) = settled();
+        cluster.command(first, codec::lease::grant(1, 600));
+        if is_down {
+            cluster.crash(first);
+        } else {
+            cluster.stuck = vec![cluster.hosts[first].id];
+            cluster.put(first, "a", "1", 0);
+        }
+        cluster.pass(10 * SECOND);
+        let second = cluster.leader().filter(|second| *second != first).unwrap();
 
+        cluster.stuck.push(cluster.hosts[second].id);
+        cluster.put(second, "b", "1", 0);
+        cluster.pass(10 * SECOND);
+
+        assert_eq!(cluster.leader(), Some(second), "is_down={is_down}");
+        cluster.renew(3 - first - second, 1);
+    }
+}
+
+#[test]
+fn a_leader_with_a_stuck_disk_is_replaced_if_a_voter_waits_for_its_snapshot() {
+    let (mut cluster, leader) = settled();
+    let lagging = (leader + 1) % 3;
+    cluster.crash(lagging);
+    for number in 0..500 {
+        cluster.put(leader, &format!("k{number}"), "1", 0);
+    }
+    cluster.hold_transfers = true;
+    cluster.start(lagging);
+    cluster.pass(SECOND);
+    assert!(cluster.hosts[leader].node().raft.needs_snapshot(cluster.hosts[lagging].id));
+
+    cluster.stuck = vec![cluster.hosts[leader].id];
     cluster.put(leader, "a", "1", 0);
     cluster.pass(8 * SECOND);
 
-    assert!(cluster.leader().is_some_and(|next| next != leader));
+    assert_eq!(cluster.leader(), Some(3 - leader - lagging));
 }
 
 #[test]

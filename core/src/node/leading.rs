@@ -243,22 +243,23 @@ impl Node {
         self.leadership.disk.overdue_index(self.config.disk_stall, self.now).is_some()
     }
 
-    /// Whether this leader's disk is stuck, and the other voters may be able to commit without it.
+    /// Whether this leader's disk is stuck, and the other voters have shown that they can commit without it.
     ///
-    /// If they're waiting for their disks too, they can't even record a vote. Stepping down would then leave the cluster
-    /// without a leader, and stop the keepalives and reads that need no disk (decision 75).
+    /// Otherwise they couldn't elect a successor either, and stepping down would only stop the keepalives and reads that
+    /// need no disk (decision 75).
     fn is_stuck_alone(&self) -> bool {
         let Some(overdue) = self.leadership.disk.overdue_index(self.config.disk_stall, self.now) else {
             return false;
         };
 
-        // A voter that is unreachable or needs a snapshot may do better under another leader.
-        let is_stuck = |id: MemberId| {
-            id == self.config.member_id
-                || (self.contacts.is_reachable(id, self.now) && self.raft.awaits_acknowledgement(id, overdue))
+        // A stuck leader can't make a snapshot, but its successor could.
+        let is_able = |id: MemberId| {
+            self.raft.matched(id) >= Some(overdue)
+                || (self.raft.needs_snapshot(id) && self.contacts.is_reachable(id, self.now))
         };
         let voters = &self.conf_state().voters;
-        voters.iter().filter(|id| !is_stuck(**id)).count() > voters.len() / 2
+        let others = voters.iter().filter(|id| **id != self.config.member_id);
+        others.filter(|id| is_able(**id)).count() > voters.len() / 2
     }
 
     /// Hands over leadership if this member's disk is stuck or full, or its state is corrupt. Without a new leader

@@ -1,7 +1,7 @@
 //! Role, term and log position of this member, and transfer of leadership.
 
 use bytes::Bytes;
-use raft::{ProgressState, StateRole};
+use raft::StateRole;
 
 use super::driver::RaftDriver;
 use crate::types::{LogIndex, MemberId, Term};
@@ -108,11 +108,10 @@ impl RaftDriver {
         self.matched(id) == Some(self.last_index())
     }
 
-    /// Returns whether this leader streams its log to a follower, which hasn't acknowledged the entry at `index` yet.
-    pub fn awaits_acknowledgement(&self, id: MemberId, index: LogIndex) -> bool {
+    /// Returns whether a follower lacks entries that have left this leader's log.
+    pub fn needs_snapshot(&self, id: MemberId) -> bool {
         let progress = self.raw.raft.prs().get(id.0);
-        progress
-            .is_some_and(|progress| progress.state == ProgressState::Replicate && progress.matched < index.0)
+        progress.is_some_and(|progress| progress.next_idx <= self.log_needed_after().0)
     }
 
     /// Returns the target of a leadership transfer in progress.

@@ -10,7 +10,7 @@ use super::{Epoch, SimEvent, Stop, World};
 use crate::ledger::log_changes;
 use crate::network::HostIndex;
 use crate::sometimes::Situation;
-use crate::time::{MS, Nanos, SEC, US};
+use crate::time::{MS, Nanos, US};
 
 /// A job for the log thread.
 #[derive(Debug)]
@@ -119,9 +119,6 @@ impl World {
         if busy.sync && host.disk_faults.stuck_until > now {
             when = when.max(host.disk_faults.stuck_until);
             self.sometimes.met(Situation::SyncStuck);
-        }
-        if when >= now + SEC {
-            host.long_sync_until = when;
         }
         let syncs = busy.sync;
         running.log_busy = Some(busy);

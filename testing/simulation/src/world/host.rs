@@ -65,8 +65,6 @@ pub struct Host {
     /// Delay before each iteration of the core thread's loop.
     pub sluggish: Nanos,
     pub disk_faults: DiskFaults,
-    /// End of the latest log sync that took a second or longer.
-    pub long_sync_until: Nanos,
     /// If set, the process crashes partway through handling the core's next batch of outputs.
     pub crash_mid_outputs: Option<Stop>,
     /// If set, the power is cut during the next log sync and stays off for this long.
@@ -133,6 +131,8 @@ pub struct Running {
 pub struct PreviousCheck {
     pub committed: LogIndex,
     pub leads: bool,
+    /// Since when it has led with a hanging disk, although the others can commit without it.
+    pub replaceable_since: Option<Nanos>,
     pub voters: Vec<MemberId>,
     /// The applied index when these voters took effect.
     pub voters_since: LogIndex,
@@ -211,7 +211,6 @@ impl World {
             paused_until: 0,
             sluggish: 0,
             disk_faults: DiskFaults { slow: 1, ..DiskFaults::default() },
-            long_sync_until: 0,
             crash_mid_outputs: None,
             cut_in_sync: None,
             fatal: None,

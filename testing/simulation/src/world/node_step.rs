@@ -15,9 +15,10 @@ use crate::network::HostIndex;
 use crate::sometimes::Situation;
 use crate::time::{MS, Nanos, SEC, US};
 
-/// A leader whose disk hangs must step down within this time: two seconds to detect the hang, one election timeout to
-/// transfer leadership, and a margin for slow members and clocks.
-const STUCK_LEADER_TIME: Nanos = 5 * SEC;
+/// A leader must notice within this time that its disk hangs: two seconds, and a margin for slow members and clocks.
+const STUCK_DISK_TIME: Nanos = 3 * SEC;
+/// It must then step down within one election timeout, and a similar margin.
+const STEP_DOWN_TIME: Nanos = 2 * SEC;
 
 /// Kind (first byte) of a message that forwards commands to the leader.
 const FORWARD: u8 = 2;
@@ -330,20 +331,21 @@ impl World {
         }
         let leads = previous.leads;
         let syncing_since = running.log_busy.as_ref().and_then(LogBusy::syncing_since);
-        if leads && let Some(since) = syncing_since {
-            let since = since.max(self.hosts[at].paused_until);
-            let is_voter = |id| status.members.iter().any(|member| member.id == id && !member.learner);
-            let voters = || self.hosts.iter().filter(|host| is_voter(host.id));
-            // It may keep leading while the other disks that work are no quorum.
-            let has_working_disk =
-                |host: &&Host| host.id != id && self.now > host.long_sync_until + STUCK_LEADER_TIME;
-            let is_replaceable = voters().filter(has_working_disk).count() > voters().count() / 2;
-            if is_replaceable && self.now > since + STUCK_LEADER_TIME {
+        let hung_since = syncing_since.map(|since| since.max(self.hosts[at].paused_until));
+        if let Some(since) = hung_since.filter(|since| leads && self.now >= since + STUCK_DISK_TIME) {
+            // It may stay until the others have committed its whole log without it.
+            let (_, log_end) = running.node.term_and_leader_log_end();
+            if log_end == Some(status.committed) && status.committed > status.applied {
+                previous.replaceable_since.get_or_insert(self.now);
+            }
+            if previous.replaceable_since.is_some_and(|time| self.now > time + STEP_DOWN_TIME) {
                 self.fail(
                     "stuck leader",
                     format!("member {id} still leads although its disk has hung since {since}"),
                 );
             }
+        } else {
+            previous.replaceable_since = None;
         }
         let voters: Vec<MemberId> =
             status.members.iter().filter(|member| !member.learner).map(|member| member.id).collect();
