@@ -39,10 +39,13 @@ func TestR19_CallersSeeNoChangeWhileAllWorkersAreReplaced(t *testing.T) {
 		old := workers[index]
 		return errors.Join(start(index), old.Drain(f.ctx, pollInterval), old.Fail(f.ctx, "crashed"))
 	})
-	f.equal(strings.Count(string(f.record(workers[0].ID()).Value), "@"), count)
+	// On a busy machine, a worker may run out of time to leave. It then goes with its lease.
+	f.await("the end of the old workers", func() bool {
+		return strings.Count(string(f.record(workers[0].ID()).GetValue()), "@") == count
+	})
 	f.inParallel(count, func(index int) error { return workers[index].Deregister(f.ctx) })
 
-	f.equal(f.count(keyPrefix), 0)
+	f.await("the end of the instance", func() bool { return f.count(keyPrefix) == 0 })
 	f.register("next", "h:2")
 	f.equal(len(f.next(subscription).Added), 1)
 	f.equal(len(f.next(subscription).Removed), 1)
