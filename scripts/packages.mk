@@ -1,7 +1,7 @@
 # Rules for the binary and the packages that users install. The Makefile at the root includes this file.
 
 .PHONY: dist dist-binary install image deb release cli-packages local-packages packages
-.PHONY: setup-packages zig sdk-packages
+.PHONY: setup-packages zig sdk-packages host-packages
 
 ##@ Packages
 
@@ -60,6 +60,12 @@ PACKAGES := $(abspath $(TARGET))/packages
 sdk-packages: setup-packages node-dev $(STARTER_JAR)
 	$(IN_PYTHON_ENV) scripts/packages --profile release --zig --out $(PACKAGES) \
 		wheel addon native gem npm jar starter sdist crates
+
+# Only those for this machine, in a quarter of the time. Both targets share the compiled crates.
+HOST_PACKAGES := $(abspath $(TARGET))/host-packages
+host-packages: zig node-dev ruby-dev
+	rm -rf $(HOST_PACKAGES)
+	$(IN_PYTHON_ENV) scripts/packages --profile release --zig --host-only --out $(HOST_PACKAGES) wheel addon native gem npm
 
 packages: build sdk-packages ## build the packages of all SDKs for Linux
 	$(IN_NODE) $(PYTHON) scripts/quick-starts $(FOLKMOOT) $(PACKAGES)
