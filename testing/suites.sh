@@ -116,6 +116,11 @@ stalls() {
     --stalls "$STALLS" --jobs "$JOBS" "$@"
 }
 
+soak() {
+  PYTHONPATH=$TARGET/soak/sdks:$TARGET/soak/packages with_node "$SDK_PYTHON" testing/soak/run.py \
+    --folkmoot "$FOLKMOOT" --node-sdk "$TARGET/soak/sdks/node_modules/folkmoot" "$@"
+}
+
 # Prints the command of a language's actor for the conformance scenarios.
 actor() {
   case $1 in

@@ -44,7 +44,12 @@ consul: e2e-env
 envoy: e2e-env
 	$(E2E_ENV)/bin/$(PIP_INSTALL) -r testing/e2e/discovery/envoy.txt
 
-soak-env: $(TARGET)/soak/packages/ready
+# The services of the soak test use the packages that ship, like its members.
+soak-env: $(TARGET)/soak/packages/ready host-packages
+	rm -rf $(TARGET)/soak/sdks
+	$(PYTHON_ENV)/bin/$(PIP_INSTALL) --no-index --target $(TARGET)/soak/sdks $(HOST_PACKAGES)/*.whl
+	$(IN_NODE) npm install --offline --no-audit --no-fund --prefix $(TARGET)/soak/sdks $(HOST_PACKAGES)/*.tgz
+
 $(TARGET)/soak/packages/ready: testing/soak/requirements.txt $(PYTHON_ENV)/ready
 	rm -rf $(@D)
 	$(PYTHON_ENV)/bin/$(PIP_INSTALL) --target $(@D) -r $<
