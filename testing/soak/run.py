@@ -113,7 +113,7 @@ def main() -> int:
     parser.add_argument("--folkmoot", default=FOLKMOOT, help="binary under test")
     parser.add_argument("--node-sdk", type=Path, default=ROOT / "sdk-node", help="folder of the built Node SDK")
     parser.add_argument("--minutes", type=positive, default=year.RUN_MINUTES, help="duration (default: %(default)s)")
-    parser.add_argument("--pace", type=positive, default=1, help="years in two hours (default: %(default)s)")
+    parser.add_argument("--pace", type=positive, default=1, help="years in 90 minutes (default: %(default)s)")
     parser.add_argument("--shared-machine", action="store_true", help="record p99 and CPU, but do not check them")
     parser.add_argument("--control", action="store_true", help="plant leaks, and fail unless they are found")
     parser.add_argument("--check-only", action="store_true", help="check and draw the samples in the folder again")

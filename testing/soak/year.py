@@ -5,7 +5,7 @@ HOURS = 24 * DAYS
 MINUTES = 60 * HOURS
 INSTANCES = 100
 
-RUN_MINUTES = 120
+RUN_MINUTES = 90
 """The time that the year takes at pace 1."""
 
 OF_SERVICES = {
