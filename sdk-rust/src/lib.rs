@@ -71,7 +71,6 @@ mod messages;
 pub mod metrics;
 mod namespace;
 mod operations;
-#[cfg(unix)]
 mod os;
 mod outage;
 mod pages;

@@ -1,7 +1,6 @@
-//! System interfaces that only Linux has, and their fallbacks for other Unix systems such as macOS.
+//! System interfaces that only Linux has, and their fallbacks for other systems such as macOS and Windows.
 
-use rustix::io::Errno;
-use rustix::process::{Pid, test_kill_process};
+#[cfg(unix)]
 use rustix::time::ClockId;
 
 /// The clock that counts from the start of the machine, including suspend.
@@ -9,7 +8,7 @@ use rustix::time::ClockId;
 pub(crate) const BOOT_CLOCK: ClockId = ClockId::Boottime;
 
 /// On macOS, `CLOCK_MONOTONIC` includes sleep.
-#[cfg(not(target_os = "linux"))]
+#[cfg(all(unix, not(target_os = "linux")))]
 pub(crate) const BOOT_CLOCK: ClockId = ClockId::Monotonic;
 
 /// Returns a word that two processes share only if a process id means the same to both.
@@ -36,19 +35,34 @@ pub(crate) fn pid_namespace(_host: &str) -> Option<String> {
 }
 
 /// Without containers, the host name is enough.
-#[cfg(not(target_os = "linux"))]
+#[cfg(all(unix, not(target_os = "linux")))]
 pub(crate) fn pid_namespace(host: &str) -> Option<String> {
     Some(host.replace(' ', "-"))
 }
 
+/// Windows compares no process ids, so the lease of an exited process has to expire.
+#[cfg(not(unix))]
+pub(crate) fn pid_namespace(_host: &str) -> Option<String> {
+    None
+}
+
 /// Returns whether no process with this id runs. Only Linux also recognizes one that its parent has yet to reap.
+#[cfg(unix)]
 pub(crate) fn has_exited(pid: u32) -> bool {
+    use rustix::io::Errno;
+    use rustix::process::{Pid, test_kill_process};
+
     if let Ok(stat) = std::fs::read_to_string(format!("/proc/{pid}/stat")) {
         // The state follows the command's name, which is in parentheses and can contain any character.
         return stat.rsplit_once(") ").is_some_and(|(_, rest)| rest.starts_with(['Z', 'X']));
     }
     let pid = i32::try_from(pid).ok().and_then(Pid::from_raw);
     pid.is_some_and(|pid| test_kill_process(pid) == Err(Errno::SRCH))
+}
+
+#[cfg(not(unix))]
+pub(crate) fn has_exited(_pid: u32) -> bool {
+    false
 }
 
 #[cfg(test)]
