@@ -31,7 +31,9 @@ def _control() -> str:
 
 
 def _request(method: str, path: str, **arguments: object) -> Any:
-    request = urllib.request.Request(f"{_control()}/{path}", json.dumps(arguments).encode(), method=method)
+    # A body that the server doesn't read can reset the connection, and Windows then discards the response.
+    body = json.dumps(arguments).encode() if method == "POST" else None
+    request = urllib.request.Request(f"{_control()}/{path}", body, method=method)
     try:
         with urllib.request.urlopen(request) as answer:
             return json.load(answer)
