@@ -31,6 +31,8 @@ VALUE_BYTES = 256
 RELEASES_KEPT = 10
 BACKUPS_KEPT = 3
 TOKEN_TTL_SECONDS = 30
+# The block cache keeps blocks of deleted files until it is full. At its default size, that takes longer than a run.
+CACHE_BYTES = 4 * MIB
 # The clients may use all keys, but not as root, whose permissions are never looked up.
 PREFIXES = [".", "/", *string.ascii_lowercase]
 
@@ -145,6 +147,7 @@ class Store:
             f"--backup-interval={1000 / self.rates['backups']:.0f}ms",
             "--backup-changes-interval=1s",
             f"--backup-keep={BACKUPS_KEPT}",
+            f"--block-cache-bytes={CACHE_BYTES}",
         ]
         self.members = site.cluster(3, flags=flags)
         for member in self.members:
