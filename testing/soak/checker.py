@@ -7,8 +7,6 @@ from dataclasses import dataclass
 from pathlib import Path
 
 GROWTH_MAX = 0.10
-POOL_THREADS = 3
-"""The threads that a process may gain. While it has work, tokio's blocking pool keeps those of its busiest moment."""
 DONE_SHARE_MIN = 0.90
 """The share of its planned operations that each compared quarter must complete. An idle process does not age."""
 FAILED_SHARE_MAX = 0.001
@@ -37,8 +35,6 @@ class Trend:
 
     @property
     def climbs(self) -> bool:
-        if self.resource == "threads" and self.last - self.second <= POOL_THREADS:
-            return False
         return self.growth > GROWTH_MAX
 
     def __str__(self) -> str:
