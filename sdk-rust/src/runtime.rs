@@ -12,12 +12,16 @@ use std::future::Future;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicPtr, Ordering};
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use tokio::runtime::{Builder, Handle, Runtime};
 
 use crate::error::{Error, Result};
 
 const THREADS: usize = 2;
+/// A thread for blocking work ends after this time without a task. Idle threads take turns, so with tokio's default of
+/// 10 seconds, ten tasks a second would keep a hundred threads of one burst alive.
+const THREAD_KEEP_ALIVE: Duration = Duration::from_millis(100);
 
 struct PerProcess {
     pid: u32,
@@ -48,6 +52,7 @@ pub fn private() -> Result<Handle> {
 
     let runtime = Builder::new_multi_thread()
         .worker_threads(THREADS)
+        .thread_keep_alive(THREAD_KEEP_ALIVE)
         .thread_name("folkmoot-client")
         .on_thread_start(mask_signals)
         .enable_all()
@@ -122,7 +127,8 @@ impl<F: Future> Future for InRuntime<F> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::time::Duration;
+    use std::cell::Cell;
+    use std::sync::{Arc, Barrier, mpsc};
 
     #[test]
     fn timers_work_when_the_caller_has_no_runtime() {
@@ -143,6 +149,40 @@ mod tests {
         let blocked = |signal: i32| mask & 1 << (signal - 1) != 0;
         assert!([libc::SIGTERM, libc::SIGINT, libc::SIGHUP, libc::SIGCHLD].into_iter().all(blocked));
         assert!(![libc::SIGSEGV, libc::SIGABRT, libc::SIGPROF].into_iter().any(blocked));
+    }
+
+    #[test]
+    fn threads_of_a_burst_end_while_light_work_goes_on() {
+        const BURST: usize = 32;
+        const TASKS_MAX: usize = 1000;
+        const TASK_INTERVAL: Duration = Duration::from_millis(50);
+
+        struct ReportsEnd(mpsc::Sender<()>);
+        impl Drop for ReportsEnd {
+            fn drop(&mut self) {
+                let _ = self.0.send(());
+            }
+        }
+        thread_local! {
+            static UNTIL_END: Cell<Option<ReportsEnd>> = const { Cell::new(None) };
+        }
+
+        let handle = private().expect("threads can be started");
+        let (report, ends) = mpsc::channel();
+        let all_running = Arc::new(Barrier::new(BURST));
+        for _ in 0..BURST {
+            let (report, all_running) = (report.clone(), all_running.clone());
+            handle.spawn_blocking(move || {
+                UNTIL_END.set(Some(ReportsEnd(report)));
+                all_running.wait();
+            });
+        }
+
+        let ended = (0..TASKS_MAX).filter(|_| {
+            handle.spawn_blocking(|| {});
+            ends.recv_timeout(TASK_INTERVAL).is_ok()
+        });
+        assert_eq!(ended.take(BURST / 2).count(), BURST / 2);
     }
 
     #[test]

@@ -86,11 +86,7 @@ impl From<folkmoot_agent::Error> for Failure {
 fn runtime() -> Result<Runtime> {
     let cores = std::thread::available_parallelism().map_or(THREADS_MIN, usize::from);
     let threads = cores.clamp(THREADS_MIN, THREADS_MAX);
-    Ok(tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(threads)
-        .thread_name("agent")
-        .enable_all()
-        .build()?)
+    Ok(crate::service_runtime().worker_threads(threads).thread_name("agent").build()?)
 }
 
 fn start(config: Config, client: Client) -> Result<Agent> {

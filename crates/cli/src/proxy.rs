@@ -175,7 +175,7 @@ pub fn run(words: Vec<OsString>) -> Result<()> {
         tracing::warn!(setting = format!("--{flag}"), "no effect: the proxy forwards connections");
     }
 
-    let runtime = tokio::runtime::Runtime::new()?;
+    let runtime = crate::service_runtime().build()?;
     match cli {
         ProxyCli::Gateway(Start::Start(args)) => runtime.block_on(args.serve()),
         ProxyCli::GrpcProxy(Start::Start(args)) => runtime.block_on(args.serve()),
