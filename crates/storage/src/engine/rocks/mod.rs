@@ -32,8 +32,6 @@ use crate::error::{IoContext, StorageError};
 use crate::files;
 use crate::thread::run_in_parallel;
 
-/// Bytes read ahead when the whole database is read.
-const READAHEAD_BYTES: usize = 2 << 20;
 /// Only the bounds of SST files of at least this size divide a family into parts.
 const PART_BYTES_MIN: usize = 256 << 10;
 /// Write buffers count as large from this size on, if they also reach [`LARGE_BUFFERS_SHARE`].
@@ -445,7 +443,8 @@ impl RowSource for RocksView<'_> {
         let mut options = read_options(None);
         // Each row is read only once and must not evict others from the cache.
         options.fill_cache(false);
-        options.set_readahead_size(READAHEAD_BYTES);
+        // Leave the read-ahead to RocksDB, which starts it once a scan is sequential. A fixed size would fill a buffer
+        // for each file at each seek, and every round of the backups seeks to read only a few rows.
         let rows = self.snapshot.raw_iterator_cf_opt(self.engine.family(family), options);
         visit_rows(rows, &[], visit).map_err(read_error)
     }

@@ -144,6 +144,36 @@ fn large_files_divide_a_family_after_a_restart() {
     assert!(engine.split_points(Family::Rev).is_empty());
 }
 
+#[cfg(target_os = "linux")]
+#[test]
+fn a_view_reads_little_to_find_one_row() {
+    const VALUE_BYTES: usize = 4 << 10;
+    const ROWS: u8 = 32;
+    let bytes_read_by_this_thread = || {
+        let counters = fs::read_to_string("/proc/thread-self/io").expect("procfs is usable");
+        let count = counters.lines().find_map(|line| line.strip_prefix("rchar: ")).expect("a counter");
+        count.parse::<usize>().expect("a number")
+    };
+
+    let dir = tempfile::tempdir().expect("temp dir");
+    // The default write buffers take all rows, so they end up in one file.
+    let engine = RocksEngine::open(dir.path(), EngineOptions::default()).expect("open");
+    for key in 0..ROWS {
+        let value: Vec<u8> = (0..VALUE_BYTES).map(|_| rand::random()).collect();
+        put(&engine, Family::Rev, &[key], &value);
+    }
+    engine.flush().expect("flush");
+
+    let before = bytes_read_by_this_thread();
+    let wanted = [ROWS / 2];
+    let mut find = |key: &[u8], _: &[u8]| {
+        if key == wanted { ScanStep::Stop } else { ScanStep::Seek(wanted.to_vec()) }
+    };
+    engine.view().visit_rows(Family::Rev, &mut find).expect("read");
+    let read = bytes_read_by_this_thread() - before;
+    assert!((VALUE_BYTES..4 * VALUE_BYTES).contains(&read), "read={read}");
+}
+
 #[test]
 fn a_large_store_gets_larger_write_buffers() {
     let dir = tempfile::tempdir().expect("temp dir");
