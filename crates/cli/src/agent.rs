@@ -17,7 +17,7 @@ use crate::command_line::{self, split_flag};
 use crate::failure::{Failure, Result, exit_with};
 use crate::globals::Globals;
 use crate::signals::StopRequests;
-use crate::{os, serve};
+use crate::{os, serve, service_runtime};
 
 const THREADS_MIN: usize = 2;
 const THREADS_MAX: usize = 4;
@@ -86,7 +86,7 @@ impl From<folkmoot_agent::Error> for Failure {
 fn runtime() -> Result<Runtime> {
     let cores = std::thread::available_parallelism().map_or(THREADS_MIN, usize::from);
     let threads = cores.clamp(THREADS_MIN, THREADS_MAX);
-    Ok(crate::service_runtime().worker_threads(threads).thread_name("agent").build()?)
+    Ok(service_runtime::builder().worker_threads(threads).thread_name("agent").build()?)
 }
 
 fn start(config: Config, client: Client) -> Result<Agent> {

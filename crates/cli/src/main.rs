@@ -9,7 +9,6 @@ use std::env;
 use std::ffi::OsString;
 use std::io::{self, Write as _};
 use std::process::ExitCode;
-use std::time::Duration;
 
 use clap::CommandFactory as _;
 
@@ -43,6 +42,7 @@ mod program;
 mod progress;
 mod proxy;
 mod serve;
+mod service_runtime;
 mod signals;
 mod units;
 mod values;
@@ -51,9 +51,6 @@ mod words;
 
 /// With this variable, the tests of upgrades run this binary as a later release with a new format.
 const NEXT_FORMAT_VARIABLE: &str = "UNSAFE_FOLKMOOT_NEXT_FORMAT";
-/// A thread for blocking work ends after this time without a task. Idle threads take turns, so with tokio's default of
-/// 10 seconds, light work would keep all threads of one burst alive.
-const THREAD_KEEP_ALIVE: Duration = Duration::from_millis(100);
 
 fn main() -> ExitCode {
     if env::var_os(NEXT_FORMAT_VARIABLE).is_some() {
@@ -94,13 +91,6 @@ fn run(words: Vec<OsString>) -> Result<()> {
 
 fn runtime() -> io::Result<tokio::runtime::Runtime> {
     tokio::runtime::Builder::new_current_thread().enable_all().build()
-}
-
-/// Returns the builder of a runtime for the agent or the proxy, which run for months.
-fn service_runtime() -> tokio::runtime::Builder {
-    let mut builder = tokio::runtime::Builder::new_multi_thread();
-    builder.thread_keep_alive(THREAD_KEEP_ALIVE).enable_all();
-    builder
 }
 
 fn run_command(cli: Cli) -> Result<()> {

@@ -13,6 +13,7 @@ use folkmoot_server::proxy::{Proxy, ProxyConfig, TlsOptions, TlsProtocol};
 use tokio::net::TcpListener;
 
 use crate::failure::{Failure, Result, exit_with};
+use crate::service_runtime;
 use crate::signals::StopRequests;
 use crate::units::parse_duration;
 
@@ -175,7 +176,7 @@ pub fn run(words: Vec<OsString>) -> Result<()> {
         tracing::warn!(setting = format!("--{flag}"), "no effect: the proxy forwards connections");
     }
 
-    let runtime = crate::service_runtime().build()?;
+    let runtime = service_runtime::builder().build()?;
     match cli {
         ProxyCli::Gateway(Start::Start(args)) => runtime.block_on(args.serve()),
         ProxyCli::GrpcProxy(Start::Start(args)) => runtime.block_on(args.serve()),
