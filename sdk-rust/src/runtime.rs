@@ -171,7 +171,8 @@ mod tests {
         let (report, ends) = mpsc::channel();
         let all_running = Arc::new(Barrier::new(BURST));
         for _ in 0..BURST {
-            let (report, all_running) = (report.clone(), all_running.clone());
+            let report = report.clone();
+            let all_running = all_running.clone();
             handle.spawn_blocking(move || {
                 UNTIL_END.set(Some(ReportsEnd(report)));
                 all_running.wait();
