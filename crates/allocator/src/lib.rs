@@ -10,10 +10,6 @@ use libmimalloc_sys as mi;
 /// Every block of mimalloc has at least this alignment.
 const PLAIN_ALIGN: usize = size_of::<usize>();
 
-/// `mi_option_purge_delay`, for which the bindings have no constant.
-const PURGE_DELAY: mi::mi_option_t = 15;
-const PURGE_DELAY_MS: std::ffi::c_long = 10_000;
-
 #[global_allocator]
 static ALLOCATOR: Allocator = Allocator;
 
@@ -63,16 +59,6 @@ unsafe impl GlobalAlloc for Allocator {
     }
 }
 
-/// Keeps freed memory for ten seconds instead of one, or until [`release_memory`]. A member frees and allocates its
-/// write buffers every few seconds, and would otherwise fault in their pages each time. `MIMALLOC_PURGE_DELAY`
-/// overrides this.
-///
-/// Call it before other threads start.
-pub fn keep_freed_memory() {
-    // SAFETY: no other thread reads the options yet.
-    unsafe { mi::mi_option_set_default(PURGE_DELAY, PURGE_DELAY_MS) };
-}
-
 /// Returns unused memory to the operating system, both from the calling thread's heap and from the shared pool.
 pub fn release_memory() {
     // SAFETY: the function has no preconditions.
@@ -98,12 +84,6 @@ mod tests {
                 }
             }
         }
-    }
-
-    #[test]
-    fn the_number_of_the_purge_delay_is_unchanged() {
-        // SAFETY: no test changes an option.
-        assert_eq!(unsafe { mi::mi_option_get(PURGE_DELAY) }, 1000, "the default of this option");
     }
 
     #[test]

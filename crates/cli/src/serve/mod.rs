@@ -96,7 +96,6 @@ impl FromArgMatches for ServeArgs {
 /// Invalid flags give exit code 2, and all other failures exit code 1. With JSON logging, the error is written as a log
 /// line.
 pub fn run(words: Vec<OsString>, companion: Option<Companion>) -> Result<()> {
-    folkmoot_allocator::keep_freed_memory();
     let flags = match line::parse(words) {
         Ok(Request::Serve(flags)) => flags,
         Ok(Request::Help) => return print_help(),
