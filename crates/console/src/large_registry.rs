@@ -48,9 +48,17 @@ impl LargeRegistry {
 
         self.postpone_expiry();
         let mut services = self.services.lock().await;
-        let deadline = Instant::now() + if services.is_current() { SCAN_TIMEOUT } else { SLICE };
-        let problems =
-            ProblemScan::new(store.clone(), scope.clone()).problems_with(&mut services, deadline).await?;
+        let start = Instant::now();
+        let mut scan = ProblemScan::new(store.clone(), scope.clone());
+        if !services.is_current() {
+            let problems = scan.problems_with(&mut services, start + SLICE).await?;
+            if !services.is_current() {
+                return Ok(Some((problems, services)));
+            }
+        }
+
+        // The slice limits only the read. The checks that follow it get the whole timeout.
+        let problems = scan.problems_with(&mut services, start + SCAN_TIMEOUT).await?;
         Ok(Some((problems, services)))
     }
 
