@@ -203,7 +203,7 @@ fn a_defragmentation_fails_on_a_damaged_row() {
         engine.flush().expect("flush");
         damage(dir.path());
 
-        let error = engine.compact_all().expect_err("damage");
+        let error = engine.compact_all().expect_err(kind.name());
         assert!(error.to_string().contains("Corruption"), "{kind}: {error}");
     }
 }

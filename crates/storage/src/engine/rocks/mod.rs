@@ -370,10 +370,11 @@ impl Database for RocksEngine {
     }
 
     fn compact_all(&self) -> Result<(), StorageError> {
-        self.flush_all().map_err(|error| engine_error(&self.path, &error))?;
-
+        // A manual compaction returns no status, and does nothing once any job has failed. The flush reports an earlier
+        // failure, and this count a later one. Read the count first, so that no failure falls between the two.
         let failed_jobs = || self.db.property_int_value("rocksdb.background-errors").ok().flatten();
         let failed_before = failed_jobs();
+        self.flush_all().map_err(|error| engine_error(&self.path, &error))?;
 
         let mut options = CompactOptions::default();
         options.set_exclusive_manual_compaction(false);
@@ -383,7 +384,6 @@ impl Database for RocksEngine {
             self.db.compact_range_cf_opt(self.family(family), everything, everything, &options);
         }
 
-        // A manual compaction returns no status.
         if failed_jobs() == failed_before {
             return Ok(());
         }
