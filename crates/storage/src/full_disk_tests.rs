@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::path::Path;
+use std::time::{Duration, Instant};
 
 use folkmoot_core::env::{Engine as _, Family, WriteBatch};
 use folkmoot_core::types::LogIndex;
@@ -9,7 +10,7 @@ use folkmoot_harness::SmallDisk;
 
 use crate::data_dir::tests::start;
 use crate::engine::rocks::RocksEngine;
-use crate::engine::{EngineKind, EngineOptions};
+use crate::engine::{Database as _, EngineKind, EngineOptions};
 use crate::error::StorageError;
 use crate::snapshot::tests::{applied, make, write_entry};
 use crate::{engine, snapshot};
@@ -26,7 +27,7 @@ fn make_engine(path: &Path, index: u64) -> RocksEngine {
     let engine = open(path);
     write_entry(&engine, index);
     // After a plain flush, RocksDB starts a compaction in the background, which would meet the full disk.
-    engine::Database::compact_all(&engine).expect("flush");
+    engine.compact_all().expect("flush");
     engine
 }
 
@@ -64,6 +65,31 @@ fn a_checkpoint_that_does_not_fit_leaves_the_engine_working() {
     write_entry(&engine, 2);
     engine.flush().expect("the engine is unaffected");
     assert_eq!(make(&engine, &target).expect("room again").applied, applied(2));
+}
+
+#[test]
+fn retries_do_not_keep_the_engine_from_recovering_after_a_failed_flush() {
+    /// RocksDB looks for free space every five seconds.
+    const PATIENCE: Duration = Duration::from_secs(60);
+    const RETRY_PAUSE: Duration = Duration::from_millis(10);
+
+    let Some(disk) = SmallDisk::mount(DISK_BYTES) else { return };
+    let engine = make_engine(&disk.path().join("data"), 1);
+    write_entry(&engine, 2);
+    let ballast = disk.fill("ballast", 0);
+    assert!(engine::is_no_space(&engine.flush().expect_err("no space")));
+    fs::remove_file(ballast).expect("remove");
+
+    // Each of these calls asks RocksDB for a flush.
+    let copy = disk.path().join("copy");
+    let start = Instant::now();
+    while engine.flush().is_err() && engine.compact_all().is_err() && engine.checkpoint(&copy).is_err() {
+        assert!(start.elapsed() < PATIENCE, "the engine is still stopped");
+        std::thread::sleep(RETRY_PAUSE);
+    }
+
+    drop(engine);
+    assert_eq!(index(&open(&disk.path().join("data"))), LogIndex(2));
 }
 
 #[test]

@@ -196,7 +196,19 @@ impl RocksEngine {
         }
     }
 
+    /// Returns the error that has stopped the database, if any. Call this before anything that flushes.
+    ///
+    /// A stopped RocksDB queues each request for a flush, and takes a second to drop it. It recovers from a full disk
+    /// only when that queue is empty, so retries would keep it stopped.
+    fn check_running(&self) -> Result<(), rocksdb::Error> {
+        let mut options = WriteOptions::default();
+        options.disable_wal(true);
+        self.db.write_opt(rocksdb::WriteBatch::default(), &options)
+    }
+
     fn flush_all(&self) -> Result<(), rocksdb::Error> {
+        self.check_running()?;
+
         let mut options = FlushOptions::default();
         options.set_wait(true);
         self.db.flush_cfs_opt(&Family::ALL.map(|family| self.family(family)), &options)
@@ -351,6 +363,8 @@ impl Database for RocksEngine {
         // Check for space first. A checkpoint triggers a flush, and if that runs out of space, RocksDB also rejects
         // later writes.
         self.check_space_for_checkpoint(path)?;
+        self.check_running().map_err(|error| engine_error(&self.path, &error))?;
+
         let made = Checkpoint::new(&self.db).and_then(|checkpoint| checkpoint.create_checkpoint(path));
         if let Err(error) = made {
             // Only `path` needs cleaning up: RocksDB removes its own staging directory.
