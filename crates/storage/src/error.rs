@@ -11,6 +11,14 @@ use folkmoot_core::wal::{ChainError, WalError};
 /// The ways out if a member's data is lost.
 const REPLACE: &str = "remove this member and add it again with an empty data directory, or restore a backup";
 
+/// Returns what to do about damage that an engine reports in its own words, and nothing for other failures.
+fn advice(fatal: &Fatal) -> String {
+    match fatal {
+        Fatal::Engine(error) if is_damage(&error.0) => format!("; {REPLACE}:"),
+        _ => String::new(),
+    }
+}
+
 /// An error of this crate. Messages name the path and what to do.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum StorageError {
@@ -173,7 +181,7 @@ pub enum StorageError {
         mark: PathBuf,
     },
     /// The database cannot be read, or the log does not continue it.
-    #[error("{source} dir={}", dir.display())]
+    #[error("{source}{} dir={}", advice(source), dir.display())]
     Inconsistent {
         /// The member's folder.
         dir: PathBuf,

@@ -1,5 +1,7 @@
 use std::fs;
 
+use folkmoot_core::env::EngineError;
+
 use crate::data_dir::tests::{NEW, snapshot};
 use crate::data_dir::{CreateOptions, DataDir};
 use crate::engine::{Database, EngineKind};
@@ -43,4 +45,14 @@ fn a_volume_that_is_not_mounted_is_reported() {
         let error = read.err().expect("has no log");
         assert!(matches!(&error, StorageError::Missing { path, .. } if path.ends_with("wal/3e")), "{error}");
     }
+}
+
+#[test]
+fn only_damage_in_the_engine_advises_to_replace_the_member() {
+    let message = |reason: &str| {
+        StorageError::Inconsistent { dir: "data".into(), source: EngineError(reason.into()).into() }
+            .to_string()
+    };
+    assert!(message("Corruption: block checksum mismatch").contains("remove this member"));
+    assert!(!message("IO error: Too many open files").contains("remove this member"));
 }
