@@ -80,12 +80,13 @@ impl AlarmArgs {
 
 /// Defragment members: return unused space to the file system
 ///
-/// A member may not respond meanwhile, so members are defragmented one after the other.
+/// A member may not respond meanwhile, so members are defragmented one after the other. Each may take 12 times
+/// --command-timeout, which comes to one minute by default.
 #[derive(Args)]
 #[command(after_help = "\
 Examples:
   folkmoot defrag                                  the members of --endpoints
-  folkmoot defrag --cluster --command-timeout 60s  all, one after the other
+  folkmoot defrag --cluster --command-timeout 60s  all, with up to 12 minutes for each
   folkmoot defrag --data-dir /var/lib/folkmoot     a member that is stopped")]
 pub struct DefragArgs {
     /// Defragment all members of the cluster, not only those of --endpoints
