@@ -86,7 +86,7 @@ impl AlarmArgs {
 #[command(after_help = "\
 Examples:
   folkmoot defrag                                  the members of --endpoints
-  folkmoot defrag --cluster --command-timeout 60s  all, with up to 12 minutes for each
+  folkmoot defrag --cluster --command-timeout 60s  all, up to 12 minutes each
   folkmoot defrag --data-dir /var/lib/folkmoot     a member that is stopped")]
 pub struct DefragArgs {
     /// Defragment all members of the cluster, not only those of --endpoints
