@@ -115,7 +115,7 @@ pub fn open(
         #[cfg(feature = "rocksdb")]
         EngineKind::RocksDb => Arc::new(rocks::RocksEngine::open(path, options)?),
         #[cfg(not(feature = "rocksdb"))]
-        EngineKind::RocksDb => return Err(StorageError::EngineMissing(found)),
+        EngineKind::RocksDb => return Err(StorageError::EngineMissing(found.name())),
         EngineKind::Btree => Arc::new(btree::BtreeEngine::open(path, options)?),
         EngineKind::Memory => Arc::new(memory::MapEngine::open(path)?),
     })
@@ -138,7 +138,7 @@ pub(crate) fn open_read_only(
         #[cfg(feature = "rocksdb")]
         EngineKind::RocksDb => Arc::new(rocks::RocksEngine::open_read_only(path, options)?),
         #[cfg(not(feature = "rocksdb"))]
-        EngineKind::RocksDb => return Err(StorageError::EngineMissing(found)),
+        EngineKind::RocksDb => return Err(StorageError::EngineMissing(found.name())),
         EngineKind::Btree => Arc::new(btree::BtreeEngine::open_read_only(path, options)?),
         EngineKind::Memory => Arc::new(memory::MapEngine::open(path)?),
     })
