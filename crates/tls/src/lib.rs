@@ -21,6 +21,7 @@ mod files;
 mod https;
 pub mod listen;
 mod options;
+mod port_owner;
 mod protocol;
 mod proxy;
 mod reload;

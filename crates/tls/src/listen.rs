@@ -9,6 +9,8 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use socket2::{Domain, Socket, Type};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
+use crate::port_owner;
+
 /// The system reduces this to its own limit. A full backlog makes clients wait a second before they retry.
 const BACKLOG: i32 = i32::MAX;
 
@@ -82,8 +84,17 @@ fn bind(
     // Recently closed connections must not block the port. With UDP, the option would let two programs share it.
     socket.set_reuse_address(kind == Type::STREAM)?;
     socket.set_nonblocking(true)?;
-    socket.bind(&address.into())?;
+    socket.bind(&address.into()).map_err(|error| name_owner(error, address, kind))?;
     Ok(socket)
+}
+
+/// Adds the process that has the address to the error, if that is the cause.
+fn name_owner(error: io::Error, address: SocketAddr, kind: Type) -> io::Error {
+    if error.kind() != io::ErrorKind::AddrInUse {
+        return error;
+    }
+    let Some(owner) = port_owner::describe(address, kind) else { return error };
+    io::Error::new(error.kind(), format!("Address already in use by {owner}"))
 }
 
 #[cfg(test)]

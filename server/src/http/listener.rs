@@ -48,18 +48,18 @@ impl Drop for SocketFile {
 pub fn bind(settings: &Settings) -> Result<Vec<Listener>, StartError> {
     let calls = if settings.listen_client_http.is_empty() { Serves::Everything } else { Serves::Grpc };
     let lists = [
-        (&settings.listen_client, calls),
-        (&settings.listen_client_http, Serves::Http),
-        (&settings.listen_metrics, Serves::Metrics),
+        (&settings.listen_client, calls, "--listen-client-urls"),
+        (&settings.listen_client_http, Serves::Http, "--listen-client-http-urls"),
+        (&settings.listen_metrics, Serves::Metrics, "--listen-metrics-urls"),
     ];
 
     let mut listeners = Vec::new();
-    for (urls, serves) in lists {
+    for (urls, serves, flag) in lists {
         for urls in by_address(urls) {
             let url = urls[0].to_string();
             let listener = Listener::bind(urls, serves);
             let purpose = if serves == Serves::Metrics { "metrics" } else { "clients" };
-            listeners.push(listener.map_err(|source| StartError::Listen { purpose, url, source })?);
+            listeners.push(listener.map_err(|source| StartError::Listen { purpose, flag, url, source })?);
         }
     }
     Ok(listeners)

@@ -6,7 +6,7 @@ use folkmoot_core::error::Fatal;
 use folkmoot_storage::{DamagedPart, StorageError};
 
 use super::Unreadable;
-use crate::config::ConfigError;
+use crate::config::{ConfigError, ServiceUrl};
 
 /// Reason why a server could not be started.
 #[derive(Debug, thiserror::Error)]
@@ -18,10 +18,12 @@ pub enum StartError {
     #[error(transparent)]
     Config(#[from] ConfigError),
     /// The address of a listener cannot be used.
-    #[error("cannot listen for {purpose}: {source}; url={url}")]
+    #[error("cannot listen for {purpose}: {source}; choose another address with {flag}; url={url}")]
     Listen {
         /// `clients`, `metrics` or `peers`.
         purpose: &'static str,
+        /// The flag that sets the URL.
+        flag: &'static str,
         /// URL of the listener.
         url: String,
         /// Error of the operating system.
@@ -79,6 +81,10 @@ pub enum StartError {
 }
 
 impl StartError {
+    pub(crate) fn listen_for_peers(url: &ServiceUrl, source: io::Error) -> Self {
+        Self::Listen { purpose: "peers", flag: "--listen-peer-urls", url: url.to_string(), source }
+    }
+
     /// Returns the damage that has caused this error, if any.
     pub(crate) fn unreadable(&self) -> Option<Unreadable> {
         match self {

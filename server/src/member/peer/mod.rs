@@ -241,11 +241,7 @@ fn listen(
     let _runtime_context = runtime.enter();
     let listen_on = |PeerSocket { urls, socket }| {
         let listener = socket.listen(BACKLOG).and_then(tokio::net::TcpListener::into_std);
-        let listener = listener.map_err(|source| StartError::Listen {
-            purpose: "peers",
-            url: urls[0].to_string(),
-            source,
-        })?;
+        let listener = listener.map_err(|source| StartError::listen_for_peers(&urls[0], source))?;
         Ok(PeerListener { listener, acceptor: acceptor_for(&urls, tls) })
     };
     sockets.into_iter().map(listen_on).collect()
