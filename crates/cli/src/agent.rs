@@ -16,6 +16,7 @@ use crate::client::ConnectOptions;
 use crate::command_line::{self, split_flag};
 use crate::failure::{Failure, Result, exit_with};
 use crate::globals::Globals;
+use crate::serve::RunningCompanion;
 use crate::signals::StopRequests;
 use crate::{os, serve, service_runtime};
 
@@ -24,7 +25,11 @@ const THREADS_MAX: usize = 4;
 /// Longest wait for the runtime at the end. The lookup of a host name cannot be cancelled.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 const DEV_KV_PREFIX: &str = "consul/";
-const LOG_FORMAT_VARIABLES: [&str; 2] = ["ETCD_LOG_FORMAT", "FOLKMOOT_LOG_FORMAT"];
+/// The flags with which `dev` starts its member, and the variables that replace each. The user's flags override them.
+const DEV_DEFAULTS: [(&str, [&str; 2]); 2] = [
+    ("--log-format=console", ["ETCD_LOG_FORMAT", "FOLKMOOT_LOG_FORMAT"]),
+    ("--log-level=warn", ["ETCD_LOG_LEVEL", "FOLKMOOT_LOG_LEVEL"]),
+];
 
 /// Serve the registry by DNS, Consul's API and xDS
 ///
@@ -69,7 +74,8 @@ enum AgentLogFormat {
 /// Run a member and an agent in one process, for development
 ///
 /// Accepts the flags of serve and of agent. The agent's data is in the folder agent of the member's --data-dir.
-/// Without --kv-prefix, the agent runs with --kv-prefix consul/ --kv-writes.
+/// Without --kv-prefix, the agent runs with --kv-prefix consul/ --kv-writes. Only warnings and errors are
+/// logged, unless you pass --log-level info.
 #[derive(Args)]
 #[command(after_help = "\
 Examples:
@@ -149,8 +155,10 @@ struct DevAgent {
 /// Runs `dev`. A flag of both programs goes to the member.
 pub fn dev(words: Vec<OsString>) -> Result<()> {
     let mut member_words = Vec::new();
-    if LOG_FORMAT_VARIABLES.iter().all(|name| std::env::var_os(name).is_none()) {
-        member_words.push("--log-format=console".into());
+    for (flag, variables) in DEV_DEFAULTS {
+        if variables.iter().all(|name| std::env::var_os(name).is_none()) {
+            member_words.push(flag.into());
+        }
     }
 
     let definition = DevAgent::command();
@@ -200,33 +208,30 @@ fn dev_word(agent: &clap::Command, word: &OsStr) -> DevWord {
     }
 }
 
-/// Starts an agent that runs until the process ends.
-fn start_detached(config: Config, url: &str) -> Result<&'static Agent> {
-    let runtime = runtime()?;
-    let client = Client::builder().endpoints([url]).connect_lazy()?;
-    let agent = runtime.block_on(async { start(config, client) })?;
+/// Ends the tasks of `dev`'s agent when it is dropped, so that they don't report the member's shutdown as an outage.
+struct AgentRuntime(Option<Runtime>);
 
-    // Dropping the runtime would cancel the agent's tasks.
-    let (agent, _runtime) = Box::leak(Box::new((agent, runtime)));
-    Ok(agent)
+impl Drop for AgentRuntime {
+    fn drop(&mut self) {
+        if let Some(runtime) = self.0.take() {
+            runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
+        }
+    }
 }
 
 impl DevAgent {
-    /// Starts the agent for the rest of the process, and returns its part of the greeting. The member is useful without
-    /// it, so a failure is only reported.
-    fn start(self, url: &str, data_dir: &Path) -> String {
+    fn start(self, url: &str, data_dir: &Path) -> Result<RunningCompanion> {
         let mut config = self.config;
         config.data_dir = data_dir.join("agent");
         config.advertise_address.get_or_insert_with(|| "127.0.0.1".into());
         let domain = config.dns_domain.clone();
 
-        match start_detached(config, url) {
-            Ok(agent) => greeting(agent, &domain),
-            Err(failure) => {
-                tracing::error!(error = failure.message(), "agent not started");
-                format!("The agent did not start: {}\n\n", failure.message())
-            }
-        }
+        let runtime = runtime()?;
+        let client = Client::builder().endpoints([url]).connect_lazy()?;
+        let agent = runtime.block_on(async { start(config, client) })?;
+
+        let greeting = greeting(&agent, &domain);
+        Ok(RunningCompanion { greeting, _guard: Box::new((AgentRuntime(Some(runtime)), agent)) })
     }
 }
 

@@ -113,6 +113,8 @@ pub struct Config {
     /// Whether `new` follows etcd's rule: it waits for no silent member, and ignores a cluster with another token. The
     /// binary sets this under the name `etcd`.
     pub bootstraps_like_etcd: bool,
+    /// Whether `folkmoot dev` runs the member, which then gives no advice for production.
+    pub is_for_development: bool,
     /// `--discovery-*`: where to find the members of a new cluster. The binary turns this into `initial_cluster` before
     /// starting the server. The server itself refuses to create a cluster while discovery is unresolved.
     pub discovery: Discovery,
@@ -271,6 +273,7 @@ impl Default for Config {
             initial_cluster_token: DEFAULT_CLUSTER_TOKEN.into(),
             initial_cluster_state: "new".into(),
             bootstraps_like_etcd: false,
+            is_for_development: false,
             discovery: Discovery::default(),
             heartbeat_ms: 100,
             election_ms: 1000,

@@ -398,11 +398,12 @@ impl Drop for Server {
 
 /// Serves until the process receives SIGINT or SIGTERM, then shuts down and re-raises the signal, so that the exit
 /// status reflects it. Returns only on an error, after the member was removed, if `LLVM_PROFILE_FILE` is set, or if the
-/// signal cannot kill the process (PID 1 in a container). Calls `ready` once the server accepts clients.
+/// signal cannot kill the process (PID 1 in a container). Calls `ready` once the server accepts clients, and drops its
+/// result before the server shuts down.
 ///
 /// # Errors
 /// The reason why the server did not start, or why it failed.
-pub fn run(config: Config, ready: impl FnOnce(&Server)) -> Result<(), RunError> {
+pub fn run<Guard>(config: Config, ready: impl FnOnce(&Server) -> Guard) -> Result<(), RunError> {
     raise_file_limit();
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(StartError::Thread)?;
@@ -412,8 +413,8 @@ pub fn run(config: Config, ready: impl FnOnce(&Server)) -> Result<(), RunError> 
         runtime.block_on(async { signals::StopSignals::listen() }).map_err(StartError::Thread)?;
 
     let mut server = runtime.block_on(start_unless_signalled(config.clone(), None, &mut signals))?;
-    if server.node.status().accepts_clients() {
-        ready(&server);
+    let guard = server.node.status().accepts_clients().then(|| ready(&server));
+    if guard.is_some() {
         signals::notify_systemd("READY=1");
     }
 
@@ -433,6 +434,7 @@ pub fn run(config: Config, ready: impl FnOnce(&Server)) -> Result<(), RunError> 
     };
 
     signals::notify_systemd("STOPPING=1");
+    drop(guard);
     match ended {
         signals::Ended::Removed => {
             std::thread::sleep(REMOVAL_GRACE);
@@ -513,7 +515,7 @@ fn log_settings(settings: &Settings) {
         "starting an etcd server"
     );
 
-    if config.name == "default" {
+    if config.name == "default" && !config.is_for_development {
         tracing::warn!("member has the default name, set --name to tell members apart");
     }
     if config.unsafe_no_fsync {
@@ -546,7 +548,7 @@ fn take_ports(urls: &[ServiceUrl]) -> Result<Vec<PeerSocket>, StartError> {
         let url = urls[0];
         let ip = url.bind_ip().expect("checked with the settings");
         let socket = folkmoot_tls::listen::bind_tcp((ip, url.port).into())
-            .map_err(|source| StartError::Listen { purpose: "peers", url: url.to_string(), source })?;
+            .map_err(|source| StartError::listen_for_peers(url, source))?;
         sockets.push(PeerSocket { urls: urls.into_iter().cloned().collect(), socket });
     }
     Ok(sockets)

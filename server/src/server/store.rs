@@ -63,6 +63,8 @@ impl NewMember {
 
         if !config.bootstraps_like_etcd && self.first_rows.members.len() > 1 {
             tracing::warn!("data directory is empty, creating a new cluster with the other initial members");
+        } else if origin == Origin::NewCluster && config.is_for_development {
+            tracing::info!("data directory is empty, creating a new cluster");
         } else if origin == Origin::NewCluster {
             tracing::warn!(
                 "data-dir" = %config.data_dir.display(),

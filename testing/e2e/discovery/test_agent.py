@@ -487,3 +487,27 @@ def test_the_commands_in_the_greeting_of_dev_work(stage):
         ["sh", "-ec", "\n".join(re.findall(r"(?m)^    (.*)", stage.store.latest_log()))], text=True
     )
     assert '"Port":8080' in output and "8080 7f000001.addr.consul." in output
+
+
+def test_dev_prints_only_its_greeting_from_the_first_start_to_the_end(stage):
+    dev = stage.member([FOLKMOOT, "dev"], name="default")
+    for _ in "first start", "restart":
+        dev.launch(*stage.listen_flags)
+        until(lambda: "Ctrl-C" in dev.latest_log() and stage.api("/readyz").status == 200)
+        dev.stop()
+        assert re.fullmatch(r"\nFolkmoot is ready [^\t]*its data stays.\n\n", dev.latest_log())
+
+    dev.launch(*stage.listen_flags, "--log-level=info")
+    until(lambda: "starting an etcd server" in dev.latest_log())
+
+
+def test_dev_names_the_process_that_has_its_port(stage):
+    dev = stage.member([FOLKMOOT, "dev"], endpoint=stage.store.endpoint, peer=stage.store.peer)
+    assert dev.launch(*stage.listen_flags).wait() == 1
+
+    error, advice = dev.latest_log().splitlines()
+    assert f"in use by folkmoot (pid {stage.store.process.pid})" in error
+
+    flags = advice.removeprefix("To run beside it, add: ").split()
+    stage.start("beside", FOLKMOOT, "dev", *flags, *stage.listen_flags)
+    until(lambda: "Ctrl-C" in stage.log("beside"))

@@ -3,16 +3,18 @@
 //! Converts flags, environment variables and the configuration file into a [`Config`], and finds the other members of a
 //! new cluster if the settings ask for that; the server library does the rest.
 
+use std::any::Any;
 use std::env;
 use std::ffi::OsString;
 use std::io::{self, Write as _};
+use std::net::{Ipv4Addr, TcpListener};
 use std::path::{Path, PathBuf};
 
 use clap::{ArgMatches, Args, Command, FromArgMatches};
-use folkmoot_server::Server;
 use folkmoot_server::config::{Config, ConfigFile, LogFormat};
 use folkmoot_server::log;
 use folkmoot_server::version::ETCD_VERSION;
+use folkmoot_server::{RunError, Server, StartError};
 
 use crate::conventions::conventions;
 use crate::failure::{EXIT_FAILURE, Failure, Result};
@@ -56,9 +58,16 @@ Examples:
   In a container:
     ETCD_NAME=a ETCD_DATA_DIR=/data folkmoot serve";
 
-/// Starts a second program in this process once the member is ready. Takes the member's client URL and data directory,
-/// and returns its part of the greeting.
-pub type Companion = Box<dyn FnOnce(&str, &Path) -> String + Send>;
+/// Starts a second program in this process once the member is ready. Takes the member's client URL and data directory.
+pub type Companion = Box<dyn FnOnce(&str, &Path) -> Result<RunningCompanion> + Send>;
+
+/// The second program of `dev`.
+pub struct RunningCompanion {
+    /// Its part of the greeting.
+    pub greeting: String,
+    /// Stops the program when it is dropped.
+    pub _guard: Box<dyn Any>,
+}
 
 /// Arguments of `serve`, for the help and for completion scripts. [`run`] parses the actual command line, which uses
 /// Go's flag syntax.
@@ -90,12 +99,16 @@ impl FromArgMatches for ServeArgs {
     }
 }
 
-/// Runs a member until the process receives a stop signal. `words` are the server's command-line arguments.
+/// Runs a member until the process receives a stop signal. `words` are the server's command-line arguments. Only
+/// `dev` has a `companion`.
 ///
 /// # Errors
 /// Invalid flags give exit code 2, and all other failures exit code 1. With JSON logging, the error is written as a log
 /// line.
 pub fn run(words: Vec<OsString>, companion: Option<Companion>) -> Result<()> {
+    let is_for_development = companion.is_some();
+    let refused = |reason: &str| if is_for_development { Failure::new(reason) } else { refused(reason) };
+
     let flags = match line::parse(words) {
         Ok(Request::Serve(flags)) => flags,
         Ok(Request::Help) => return print_help(),
@@ -120,8 +133,12 @@ pub fn run(words: Vec<OsString>, companion: Option<Companion>) -> Result<()> {
 
     let format = chosen.config.log_format;
     let file = chosen.file.map(|path| ConfigFile { path: path.into(), check: check_file });
-    serve(Config { file, ..chosen.config }, companion)
-        .map_err(|failure| logged(format, "server stopped", failure.message()))
+    serve(Config { file, is_for_development, ..chosen.config }, companion).map_err(|failure| {
+        if is_for_development && format == LogFormat::Console {
+            return Failure::new(failure.message());
+        }
+        logged(format, "server stopped", failure.message())
+    })
 }
 
 /// Returns a usage error if the flags are invalid, regardless of the environment and the configuration file.
@@ -166,10 +183,9 @@ fn log_origins(chosen: &ResolvedConfig) {
 
 /// Completes the configuration, including the discovery of a new cluster, and runs the member until it stops.
 fn serve(mut config: Config, companion: Option<Companion>) -> Result<()> {
-    if env!("BUILD_PROFILE") != "release" {
-        tracing::warn!(
-            "this is a development build; for production and benchmarks, use `make run RELEASE=1`"
-        );
+    let is_for_development = config.is_for_development;
+    if env!("BUILD_PROFILE") != "release" && !is_for_development {
+        tracing::warn!("this is a development build; for production and benchmarks, build with RELEASE=1");
     }
 
     os::disable_huge_pages();
@@ -189,17 +205,46 @@ fn serve(mut config: Config, companion: Option<Companion>) -> Result<()> {
     let data_dir = config.data_dir.clone();
     let on_ready = |server: &Server| {
         let url = &server.client_urls()[0];
-        let of_companion = match companion {
-            Some(start) => start(url, &data_dir),
+        let companion = companion.map(|start| start(url, &data_dir));
+
+        // The member is useful without its agent, so a failure is only reported.
+        let of_companion = match &companion {
             None => String::new(),
+            Some(Ok(running)) => running.greeting.clone(),
+            Some(Err(failure)) => format!("The agent did not start: {}\n\n", failure.message()),
         };
         if let Some(config) = greeting_config {
             print_greeting(url, &config, &of_companion);
+        } else if let Some(Err(failure)) = &companion {
+            tracing::error!(error = failure.message(), "agent not started");
         }
+        companion
     };
 
-    folkmoot_server::run(Config { release_memory: folkmoot_allocator::release_memory, ..config }, on_ready)
-        .map_err(|error| Failure::new(error.to_string()))
+    let config = Config { release_memory: folkmoot_allocator::release_memory, ..config };
+    folkmoot_server::run(config, on_ready).map_err(|error| {
+        let flags = if is_for_development && is_port_taken(&error) { flags_for_free_ports() } else { None };
+        let advice = flags.map(|flags| format!("\nTo run beside it, add: {flags}")).unwrap_or_default();
+        Failure::new(format!("{error}{advice}"))
+    })
+}
+
+fn is_port_taken(error: &RunError) -> bool {
+    matches!(
+        error,
+        RunError::Start(StartError::Listen { purpose: "clients" | "peers", source, .. })
+            if source.kind() == io::ErrorKind::AddrInUse
+    )
+}
+
+/// Returns the flags that move a member to two free ports. Whatever has one of the default ports usually has both.
+fn flags_for_free_ports() -> Option<String> {
+    const CLIENT_PORTS: [u16; 5] = [2479, 2579, 2679, 2779, 2879];
+
+    let is_free = |port: u16| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok();
+    let client = CLIENT_PORTS.into_iter().find(|port| is_free(*port) && is_free(port + 1))?;
+    let [client, peer] = [client, client + 1].map(|port| format!("http://127.0.0.1:{port}"));
+    Some(format!("--listen-client-urls {client} --advertise-client-urls {client} --listen-peer-urls {peer}"))
 }
 
 fn apply_etcd_defaults(config: &mut Config) {
