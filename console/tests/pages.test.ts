@@ -264,12 +264,17 @@ test('each page of the demo is accessible in both themes, and fits 400 pixels', 
     return violations.flatMap(({ id, nodes }) => nodes.map(({ html }) => `${id}: ${html}`))
   }
   async function check(name: string) {
-    for (const [colorScheme, width] of [
-      ['light', 400],
-      ['dark', 1280],
+    // Sizes depend on the fonts, so these two are installed for the test. DejaVu is wide, and Inter's lines are low.
+    for (const [colorScheme, width, font] of [
+      ['light', 400, 'DejaVu Sans'],
+      ['dark', 1280, 'Inter'],
     ] as const) {
       await page.emulateMedia({ colorScheme })
       await page.setViewportSize({ width, height: 800 })
+      await page.evaluate((font) => {
+        document.documentElement.style.setProperty('--sans', font)
+        document.documentElement.style.setProperty('--mono', 'DejaVu Sans Mono')
+      }, font)
       // The charts adapt to a new width only during the next frame.
       await page.evaluate(() => new Promise((resolve) => requestAnimationFrame(() => requestAnimationFrame(resolve))))
       expect.soft(await violations(), `${name} ${colorScheme}`).toEqual([])

@@ -155,7 +155,7 @@ test('a page of another origin cannot call the console, even if --cors allows it
 
 for (const [store, program] of [
   ['Folkmoot', FOLKMOOT],
-  ['the packaged etcd', 'etcd'],
+  ['etcd 3.4', 'etcd'],
 ]) {
   test(`a certificate of root opens the connection to ${store}, but is no login`, async ({ stage, ui }) => {
     const make = `openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes`

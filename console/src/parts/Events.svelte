@@ -42,7 +42,7 @@
               </div>
             {/if}
           </td>
-          <td>
+          <td class="subject">
             <a href={pageOf(subject)}>{nameOf(subject) || 'Cluster'}</a>
             {#if instance && subject.kind === 'service'}
               <br />
@@ -64,3 +64,11 @@
     </section>
   {/snippet}
 </Loaded>
+
+<style>
+  /* Two links above each other must each be large enough to hit, whatever the font. */
+  .subject a {
+    display: inline-block;
+    line-height: var(--s5);
+  }
+</style>
