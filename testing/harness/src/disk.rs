@@ -1,11 +1,9 @@
 //! A small disk that a test can fill.
 
-use std::ffi::CString;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
-use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 use tempfile::TempDir;
 
 /// A tmpfs of a fixed size, unmounted on drop.
@@ -21,12 +19,10 @@ impl SmallDisk {
     /// As [`skip`](crate::skip).
     pub fn mount(bytes: u64) -> Option<Self> {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let size = CString::new(format!("size={bytes}")).expect("contains no zero byte");
-        // A child process that runs `mount` would briefly inherit the file locks of other tests.
-        match mount("tmpfs", dir.path(), "tmpfs", MountFlags::empty(), Some(size.as_c_str())) {
+        match os::mount_tmpfs(dir.path(), bytes) {
             Ok(()) => Some(Self { dir }),
             Err(error) => {
-                crate::skip(&format!("cannot mount a tmpfs, which needs root: {error}"));
+                crate::skip(&format!("cannot mount a tmpfs, which needs root on Linux: {error}"));
                 None
             }
         }
@@ -60,7 +56,40 @@ impl SmallDisk {
 
 impl Drop for SmallDisk {
     fn drop(&mut self) {
+        os::unmount(self.path()).expect("the disk is mounted");
+    }
+}
+
+#[cfg(target_os = "linux")]
+mod os {
+    use std::ffi::CString;
+    use std::path::Path;
+
+    use rustix::mount::{MountFlags, UnmountFlags};
+
+    pub fn mount_tmpfs(at: &Path, bytes: u64) -> rustix::io::Result<()> {
+        let size = CString::new(format!("size={bytes}")).expect("contains no zero byte");
+        // A child process that runs `mount` would briefly inherit the file locks of other tests.
+        rustix::mount::mount("tmpfs", at, "tmpfs", MountFlags::empty(), Some(size.as_c_str()))
+    }
+
+    pub fn unmount(at: &Path) -> rustix::io::Result<()> {
         // A lazy unmount succeeds even if a failed test still has files open.
-        unmount(self.path(), UnmountFlags::DETACH).expect("the disk is mounted");
+        rustix::mount::unmount(at, UnmountFlags::DETACH)
+    }
+}
+
+#[cfg(not(target_os = "linux"))]
+mod os {
+    use std::path::Path;
+
+    use rustix::io::{Errno, Result};
+
+    pub fn mount_tmpfs(_: &Path, _bytes: u64) -> Result<()> {
+        Err(Errno::NOTSUP)
+    }
+
+    pub fn unmount(_: &Path) -> Result<()> {
+        Err(Errno::NOTSUP)
     }
 }

@@ -10,8 +10,6 @@ use std::process::{Child, Command};
 use std::sync::{LazyLock, mpsc};
 use std::thread::JoinHandle;
 
-use rustix::process::{Signal, set_parent_process_death_signal};
-
 type Job = Box<dyn FnOnce() + Send>;
 
 /// Handle of a thread that starts processes. The thread ends when the handle is dropped.
@@ -51,13 +49,13 @@ impl Host {
         SHARED.as_ref().map_err(Clone::clone)
     }
 
-    /// Starts a process from the thread. The process is killed when the thread ends, even if this program is killed.
+    /// Starts a process from the thread. On Linux it is killed when the thread ends, even if this program is killed.
     pub(crate) fn spawn(&self, mut command: Command) -> io::Result<Child> {
         let (started, outcome) = mpsc::channel();
         let job = move || {
             // SAFETY: between fork and exec there is one system call and nothing else.
             unsafe {
-                command.pre_exec(|| Ok(set_parent_process_death_signal(Some(Signal::KILL))?));
+                command.pre_exec(die_with_parent);
             }
             // The caller waits for this result, so the receiver exists.
             let _ = started.send(command.spawn());
@@ -66,6 +64,12 @@ impl Host {
         self.jobs.as_ref().ok_or_else(gone)?.send(Box::new(job)).map_err(|_| gone())?;
         outcome.recv().map_err(|_| gone())?
     }
+}
+
+fn die_with_parent() -> io::Result<()> {
+    #[cfg(target_os = "linux")]
+    rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::KILL))?;
+    Ok(())
 }
 
 impl Drop for Host {

@@ -3,8 +3,7 @@
 use std::hash::{BuildHasher as _, RandomState};
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::os::linux::net::SocketAddrExt as _;
-use std::os::unix::net::{SocketAddr as SocketName, UnixDatagram};
+use std::os::fd::OwnedFd;
 
 use tokio::net::TcpSocket;
 
@@ -19,9 +18,8 @@ const TRIES_MAX: usize = 1000;
 #[derive(Debug)]
 pub struct Port {
     number: u16,
-    /// A Unix socket bound to an abstract name that contains the port number. The kernel frees the name when the
-    /// process ends.
-    reservation: UnixDatagram,
+    /// The kernel frees it when the process ends.
+    reservation: OwnedFd,
 }
 
 impl Port {
@@ -33,8 +31,7 @@ impl Port {
         for _ in 0..TRIES_MAX {
             // Every new `RandomState` has different keys, so hashing a constant gives a random number.
             let number = FIRST + (RandomState::new().hash_one(0) % COUNT) as u16;
-            let name = SocketName::from_abstract_name(format!("folkmoot-port-{number}"))?;
-            if let Ok(reservation) = UnixDatagram::bind_addr(&name)
+            if let Ok(reservation) = claim(number)
                 && is_free(number)
             {
                 return Ok(Port { number, reservation });
@@ -53,6 +50,22 @@ impl Port {
         std::mem::forget(self.reservation);
         self.number
     }
+}
+
+/// Binds a Unix socket to an abstract name that contains the port number.
+#[cfg(target_os = "linux")]
+fn claim(number: u16) -> io::Result<OwnedFd> {
+    use std::os::linux::net::SocketAddrExt as _;
+    use std::os::unix::net::{SocketAddr as SocketName, UnixDatagram};
+
+    let name = SocketName::from_abstract_name(format!("folkmoot-port-{number}"))?;
+    UnixDatagram::bind_addr(&name).map(OwnedFd::from)
+}
+
+/// Binds the UDP port of that number, because other systems have no abstract names.
+#[cfg(not(target_os = "linux"))]
+fn claim(number: u16) -> io::Result<OwnedFd> {
+    std::net::UdpSocket::bind((Ipv4Addr::LOCALHOST, number)).map(OwnedFd::from)
 }
 
 /// Returns whether a server could listen on this port. The probe socket binds but does not listen. A concurrently

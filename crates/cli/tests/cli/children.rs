@@ -100,6 +100,7 @@ fn m_12_s_17_the_watchdog_revokes_the_lease_with_a_rotated_token_but_no_other_cl
     eventually("the release", || server.json([ROOT, "lease", "list"])["leases"][0].is_null());
 }
 
+#[cfg(target_os = "linux")]
 #[test]
 fn m_12_work_that_leaves_the_process_group_ends_before_the_lease() {
     use std::io::{BufRead as _, BufReader};
