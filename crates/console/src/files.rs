@@ -14,7 +14,7 @@ use crate::error::{Error, Result};
 const FILES: &[(&str, &[u8])] = include!(concat!(env!("OUT_DIR"), "/files.rs"));
 const HTML: &str = "text/html; charset=utf-8";
 const NOT_BUILT: &str = "<!doctype html><html lang=\"en\"><title>Folkmoot</title><h1>The console is not built</h1>\
-    <p>This binary was compiled without the pages of the console. <code>make build</code> includes them.</html>";
+    <p>This binary was compiled without the pages of the console. Install Node, and build it again.</html>";
 
 /// Returns the file `name`, or the page for an empty name.
 pub fn respond(name: &str, accepts_gzip: bool) -> Result<Response<Body>> {

@@ -6,6 +6,13 @@
 use std::fs::File;
 use std::path::Path;
 
+// `cargo install --git` doesn't read that file.
+#[cfg(all(target_os = "macos", feature = "rocksdb"))]
+const _: () = assert!(
+    option_env!("CXXFLAGS_aarch64_apple_darwin").is_some(),
+    "this RocksDB would lose writes in a power cut: on macOS, build in a clone with `make build RELEASE=1`"
+);
+
 pub fn open_direct(_: &Path) -> Option<File> {
     None
 }
