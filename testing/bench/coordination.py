@@ -45,9 +45,13 @@ ACQUIRED = f"acquisitions among {CONTENDERS} processes"
 HANDED_OVER = "of those, hand-overs to another process"
 IN_SESSION = ", with `session.mutex`"
 INSTANCE = "instance killed, until a subscriber drops it"
+PAUSED_INSTANCE = "instance paused, until a subscriber drops it"
 HOLDER = "holder killed, until the next has the lock"
 BOUND_HOLDER = "the same with `FOLKMOOT_BIND_LEASES=all`"
 LEADER = "leader killed, until the next write"
+PAUSED_LEADER = "leader paused, until the next write"
+INSTANCES = (INSTANCE, PAUSED_INSTANCE)
+LEADERS = (LEADER, PAUSED_LEADER)
 
 
 class Site(harness.Site):
@@ -107,7 +111,7 @@ def until(attempt, pause=0.05):
 
 class Etcd:
     name = "etcd"
-    crashes = (INSTANCE, HOLDER, LEADER)
+    crashes = (*INSTANCES, HOLDER, *LEADERS)
     warmup = 0
 
     def __init__(self, program):
@@ -147,12 +151,12 @@ class Etcd:
 
 class Folkmoot(Etcd):
     name = "Folkmoot"
-    crashes = (INSTANCE, HOLDER, BOUND_HOLDER, LEADER)
+    crashes = (*INSTANCES, HOLDER, BOUND_HOLDER, *LEADERS)
 
 
 class ZooKeeper:
     name = "ZooKeeper"
-    crashes = (INSTANCE, HOLDER, LEADER)
+    crashes = (*INSTANCES, HOLDER, *LEADERS)
     # Seconds of load for the compiler of the JVM.
     warmup = 5
     java = ("java", "-cp", "/usr/share/java/zookeeper.jar")
@@ -299,21 +303,21 @@ def measure_locks(site, systems, args):
 
 
 def crash(pipe, system, port, row, name):
-    """Holds a registration or a lock for the received number of seconds, sends the time, and dies."""
+    """Holds a registration or a lock for the received number of seconds, sends the time, and dies or pauses."""
     if row == BOUND_HOLDER:
         os.environ["FOLKMOOT_BIND_LEASES"] = "all"
     client = system.connect(port)
-    with system.register(client, name) if row == INSTANCE else system.lock(client, name):
+    with system.register(client, name) if row in INSTANCES else system.lock(client, name):
         pipe.send("ready")
         time.sleep(pipe.recv())
         pipe.send(time.monotonic())
-        signal.raise_signal(signal.SIGKILL)
+        signal.raise_signal(signal.SIGSTOP if row == PAUSED_INSTANCE else signal.SIGKILL)
 
 
 def survive(pipe, system, port, row, name):
     """Sends the time at which the instance is gone, or at which this process has the lock."""
     client = system.connect(port)
-    if row == INSTANCE:
+    if row in INSTANCES:
         system.subscribe(client, name, lambda count: pipe.send("ready" if count else time.monotonic()))
     else:
         pipe.send("ready")
@@ -324,7 +328,7 @@ def survive(pipe, system, port, row, name):
 def measure_crashes(site, systems, _args):
     # All trials run at the same time, because they only wait.
     ports, trials = {system: start(site, system) for system in systems}, []
-    for row, system, lifetime in itertools.product((INSTANCE, HOLDER, BOUND_HOLDER), systems, LIFETIMES):
+    for row, system, lifetime in itertools.product((*INSTANCES, HOLDER, BOUND_HOLDER), systems, LIFETIMES):
         if row in system.crashes:
             trial = (system, ports[system], row, f"trial-{len(trials)}")
             receive(victim := site.fork(crash, *trial))
@@ -350,7 +354,8 @@ def write(pipe, system, port):
 
 
 def measure_failover(site, systems, args):
-    for system in in_turns([system for system in systems if LEADER in system.crashes], args.rounds):
+    replicated = [system for system in systems if LEADER in system.crashes]
+    for row, system in itertools.product(LEADERS, in_turns(replicated, args.rounds)):
         with Site(site.folder) as cluster:
             leader = start(cluster, system, members=3)
             writers = [cluster.fork(write, system, port) for port in cluster.servers if port != leader]
@@ -361,11 +366,11 @@ def measure_failover(site, systems, args):
             if not system.leads(leader):
                 raise RuntimeError(f"the leader changed before it was killed system={system.name}")
             killed = time.monotonic()
-            cluster.servers[leader].kill()
-            cluster.servers[leader].wait()
+            cluster.servers[leader].send_signal(signal.SIGKILL if row == LEADER else signal.SIGSTOP)
+            os.waitid(os.P_PID, cluster.servers[leader].pid, os.WEXITED | os.WSTOPPED | os.WNOWAIT)
             writers[0].send("write")
             delay = receive(writers[0]) - killed
-        yield LEADER, system, delay
+        yield row, system, delay
 
 
 def in_turns(systems, rounds):
@@ -417,6 +422,8 @@ def main():
     systems = [system for system in systems if system.name.lower() in args.systems]
 
     os.environ.pop("FOLKMOOT_BIND_LEASES", None)
+    # A subscriber would keep the only instance of a service after its expiry.
+    os.environ["FOLKMOOT_KEEP_EXPIRED_SECONDS"] = "0"
     harness.exit_on_signals()
     # Clients start in milliseconds, and inherit no threads or sockets.
     multiprocessing.set_start_method("forkserver")

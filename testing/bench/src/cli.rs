@@ -32,9 +32,9 @@ pub enum Command {
     Run(RunArgs),
     /// Measure Folkmoot and etcd in turn on this machine, and print the ratios.
     #[command(after_help = "Examples:\n  \
-        folkmoot-bench compare --folkmoot target/package/folkmoot --etcd /usr/bin/etcd --quick\n  \
+        folkmoot-bench compare --folkmoot target/package/folkmoot --etcd etcd --quick\n  \
         folkmoot-bench compare --folkmoot target/package/folkmoot --members 3 --by-thread\n  \
-        folkmoot-bench compare --folkmoot target/package/folkmoot --etcd /usr/bin/etcd \\\n      \
+        folkmoot-bench compare --folkmoot target/package/folkmoot --etcd etcd \\\n      \
         --members 1,3 --only put,range --out-json compare.json")]
     Compare(CompareArgs),
     /// Grant many leases on a cluster, and keep all of them alive.
@@ -45,7 +45,7 @@ pub enum Command {
     /// Fill a cluster, add a member, and measure the leader while the new member catches up.
     #[command(after_help = "Examples:\n  \
         folkmoot-bench catch-up --folkmoot target/package/folkmoot\n  \
-        folkmoot-bench catch-up --folkmoot target/package/folkmoot --etcd /usr/bin/etcd --gib 10")]
+        folkmoot-bench catch-up --folkmoot target/package/folkmoot --etcd etcd --gib 10")]
     CatchUp(CatchUpArgs),
     /// Send the requests of the API servers of a Kubernetes cluster.
     Kubernetes(KubernetesArgs),
@@ -209,7 +209,7 @@ pub struct CompareArgs {
     #[arg(long)]
     pub folkmoot: PathBuf,
     /// Path of the etcd binary.
-    #[arg(long, default_value = "/usr/bin/etcd")]
+    #[arg(long, default_value = "etcd")]
     pub etcd: PathBuf,
     /// Measure only Folkmoot.
     #[arg(long, conflicts_with = "etcd")]
