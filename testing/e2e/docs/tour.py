@@ -1,11 +1,13 @@
 #!/usr/bin/env python3
-"""Runs the commands of docs/guides/tour.md, and compares their output with the page.
+"""Runs the commands of the tour and of other guides, and compares their output with the page.
 
 usage: tour.py PATH-TO-FOLKMOOT
 
 The commands are the lines that begin with "$ " in the ```console blocks. One shell runs them in order, in a new
-directory, with a new server. The lines below a command are its expected output, in which "…" matches any text. The
-server listens on a free port, which is set in FOLKMOOT_ENDPOINTS and replaces 127.0.0.1:2379 in the expected output.
+directory, with a new `folkmoot dev`. The lines below a command are its expected output, in which "…" matches any text.
+The server listens on a free port, which is set in FOLKMOOT_ENDPOINTS and replaces 127.0.0.1:2379 in the expected output.
+
+Each page runs twice, because its reader may have followed another page before. No page may ask for another start.
 """
 
 import os
@@ -15,12 +17,25 @@ import sys
 from pathlib import Path
 
 sys.path.append(str(Path(__file__).resolve().parent / "../../harness/python"))
-from harness import ROOT, Site, exit_on_signals
+from harness import ROOT, Site, exit_on_signals, until
+
+# The pages, and how many of their first blocks need nothing but the store.
+PAGES = {
+    "guides/tour.md": None,
+    "concepts/overview.md": None,
+    "guides/releases.md": 2,
+    "guides/templates.md": 1,
+}
+# The times and the author in a table vary too, and with them its padding.
+VARYING = re.compile(r"…|\d{4}-\d\d-\d\d [\d:.]+|kim@laptop")
+PADDING = re.compile(" +")
+START = "`folkmoot dev`"
+OTHER_START = re.compile(r"(?i)(with|run|after)\s+`(make run|folkmoot serve)`|folkmoot serve &")
 
 
-def steps(page):
+def steps(page, block_count):
     """Yields each command of the page with its expected output."""
-    for block in re.findall(r"^```console\n(.*?)^```", page, re.S | re.M):
+    for block in re.findall(r"^```console\n(.*?)^```", page, re.S | re.M)[:block_count]:
         command, expected = None, []
         for line in block.splitlines():
             if line.startswith("$ "):
@@ -43,26 +58,46 @@ def run_all(commands, where, env):
     return [part.strip("\n") for part in done.stdout.split(mark + "\n")][: len(commands)]
 
 
-def main():
-    folkmoot = os.path.realpath(sys.argv[1])
-    tour = list(steps((ROOT / "docs/guides/tour.md").read_text()))
+def follow(folkmoot, page, earlier_writes):
+    """Yields a description of each step whose output differs from the page, and None for each other step."""
+    text = (ROOT / "docs" / page).read_text()
+    yield None if START in text else f"{page} doesn't start with {START}"
+    tour = list(steps(text, PAGES[page]))
 
-    exit_on_signals()
     with Site(folkmoot=folkmoot) as site:
-        endpoint = site.member(name="default").start().endpoint
+        member = site.dev().start()
+        # The agent registers its host.
+        until(member.keys)
+        for _ in range(earlier_writes):
+            member.put("greeting", "hello")
         path = f"{os.path.dirname(folkmoot)}:{os.environ['PATH']}"
-        env = dict(site.env, FOLKMOOT_ENDPOINTS=endpoint, PATH=path)
+        env = dict(site.env, FOLKMOOT_ENDPOINTS=member.endpoint, PATH=path)
         printed = run_all([command for command, _ in tour], site.folder, env)
 
-    failed = 0
     for (command, expected), found in zip(tour, printed, strict=True):
-        expected = expected.strip("\n").replace("127.0.0.1:2379", endpoint)
-        pattern = ".*".join(re.escape(part) for part in expected.split("…"))
-        if not re.fullmatch(pattern, found, re.S):
-            failed += 1
-            print(f"$ {command}\n--- expected\n{expected}\n--- printed\n{found}\n")
-    print(f"tour: {len(tour) - failed} passed, {failed} failed")
-    sys.exit(1 if failed else 0)
+        expected = expected.strip("\n").replace("127.0.0.1:2379", member.endpoint)
+        pattern = ".*".join(re.escape(part) for part in VARYING.split(PADDING.sub(" ", expected)))
+        is_same = re.fullmatch(pattern, PADDING.sub(" ", found), re.S)
+        yield None if is_same else f"{page}: $ {command}\n--- expected\n{expected}\n--- printed\n{found}\n"
+
+
+def other_starts():
+    """Yields each place that asks a reader to try something with another start."""
+    pages = [*ROOT.glob("docs/guides/**/*.md"), *ROOT.glob("sdk-*/README.md"), ROOT / "docs/concepts/overview.md"]
+    for page in pages:
+        for sentence in re.split(r"\.\s", page.read_text()):
+            if OTHER_START.search(sentence) and not re.search(r"ARGS|folkmoot dev", sentence):
+                yield f"{page} asks for another start than {START}: {sentence}"
+
+
+def main():
+    folkmoot = os.path.realpath(sys.argv[1])
+    exit_on_signals()
+    results = [result for page in PAGES for writes in (0, 3) for result in follow(folkmoot, page, writes)]
+    failures = [*filter(None, results), *other_starts()]
+
+    print(*failures, f"tour: {results.count(None)} passed, {len(failures)} failed", sep="\n")
+    sys.exit(1 if failures else 0)
 
 
 if __name__ == "__main__":

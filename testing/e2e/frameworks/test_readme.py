@@ -15,7 +15,7 @@ from harness import HOST, ROOT, until
 def test_the_example_registers_follows_its_configuration_and_runs_its_job(site, store):
     [program] = re.findall(r"```python\n(.*?)```", (ROOT / "README.md").read_text(), re.DOTALL)
     (site.folder / "main.py").write_text(program)
-    member = site.member(os.environ["ETCD"] if store == "etcd" else None).start()
+    member = (site.member(os.environ["ETCD"]) if store == "etcd" else site.dev()).start()
     port = site.port()
 
     def limits():

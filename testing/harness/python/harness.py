@@ -173,6 +173,11 @@ class Site(contextlib.ExitStack):
         settings.setdefault("name", f"m{next(self._numbers)}")
         return Member(self, program or self.folkmoot, **settings)
 
+    def dev(self) -> Member:
+        """Returns `folkmoot dev`, the store that the guides start, with free ports for its agent. It isn't started."""
+        listeners = [f"--{name}-listen={self.address()}" for name in ("dns", "http", "xds")]
+        return self.member([self.folkmoot, "dev"], name="default", flags=listeners)
+
     def cluster(self, count: int = 3, program: object = None, flags: Iterable[object] = ()) -> list[Member]:
         """Returns the members of a new cluster, without starting them."""
         shared_flags = list(flags)
