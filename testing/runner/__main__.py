@@ -4,15 +4,16 @@ A suite that fails doesn't stop the others. The exit status is 1 if any failed.
 """
 
 import argparse
+import contextlib
 import os
 import shlex
 import signal
 import sys
 
-import suites as definitions  # First, because it checks the version of Python.
-
 import durations
 import nightly
+import output
+import suites as definitions
 from processes import stop_all_and_exit
 from running import Run, in_stages
 
@@ -54,16 +55,19 @@ def run_suites(suites, options):
 
     arguments = arguments_for(selected)
     run = Run(os.environ, durations.LOGS)
+    selected = run.runnable(selected)
+    is_live = len(selected) == 1
 
     def run_one(suite, is_idle=False):
-        result = run.suite(suite, arguments, options.timeout, is_live=len(selected) == 1, is_idle=is_idle)
+        result = run.suite(suite, arguments, options.timeout, is_live=is_live, is_idle=is_idle)
         is_customised = arguments or options.nightly or os.environ.keys() & {"RELEASE", *suite.variables}
         if not result.failure and not is_customised:
             durations.remember(suite, result)
 
     if run.build(selected):
         sys.exit("the build failed, so no suite has run")
-    in_stages(selected, options.lanes, run_one)
+    with contextlib.nullcontext() if is_live else output.reporting(run.print_running):
+        in_stages(selected, options.lanes, run_one)
 
     run.print_times()
     if failed := run.failed():

@@ -163,6 +163,7 @@ def run_all(suites, variables, given_seed, lanes):
         print(f"nightly: no result will be recorded, because {TREE_DIFFERS}", flush=True)
 
     run = Run(variables, TARGET / "nightly")
+    suites = run.runnable(suites)
     notes = []
     # One suite at a time, so that a broken download fails only the suites that need it.
     failed_builds = {suite.name: run.build([suite]) for suite in suites}

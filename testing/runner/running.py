@@ -1,11 +1,13 @@
 """Builds what suites need, runs them side by side, and prints their output and times."""
 
 import itertools
+import subprocess
 import sys
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 
+import output
 from processes import Result, execute
 from suites import STAGES, TARGET
 
@@ -24,6 +26,7 @@ class Run:
         self.environment = {name: value for name, value in environment.items() if name not in CALLER_VARIABLES}
         self.logs = logs
         self.results = {}
+        self.running = []
         self.start = time.monotonic()
         self.printing = threading.Lock()
         logs.mkdir(parents=True, exist_ok=True)
@@ -38,10 +41,7 @@ class Run:
             if not needs:
                 continue
 
-            # A missing system package should show before the long compilations.
-            targets = sorted(needs, key=lambda need: not need.startswith("setup"))
-            command = ["make", "--no-print-directory", *targets, *(["RELEASE=1"] if is_release else [])]
-            result = execute(command, self.environment)
+            result = self.make(needs, is_release, self.logs / f"{name.replace(' ', '-')}.log")
             if result.failure:
                 return result
 
@@ -49,8 +49,47 @@ class Run:
             self.results[name] = Result(earlier.seconds + result.seconds, earlier.cpu_seconds + result.cpu_seconds, None)
         return None
 
+    def make(self, targets, is_release, path):
+        """Makes the targets. Their output goes to the log, except for what the setup installs."""
+        command = ["make", "--no-print-directory", *(["RELEASE=1"] if is_release else [])]
+        # A missing system package should show before the long compilations.
+        setups = [target for target in targets if target.startswith("setup")]
+        if setups and (result := execute([*command, *setups], self.environment)).failure:
+            return result
+
+        def print_last_line():
+            lines = output.lines_of(path.read_text(errors="replace")) or [""]
+            self.print_progress(f"building: {lines[-1].strip()}")
+
+        self.print_progress(f"building; the logs are in {self.logs}")
+        # Those targets count as made, so their checks don't run again.
+        made = [f"--assume-old={target}" for target in setups]
+        with path.open("w") as log, output.reporting(print_last_line):
+            result = execute([*command, *made, *targets], self.environment, log)
+        if result.failure:
+            self.print_log(path)
+        return result
+
+    def print_progress(self, text):
+        with self.printing:
+            print(output.shorten(f"[{clock(time.monotonic() - self.start)}] {text}"), flush=True)
+
+    def print_running(self):
+        self.print_progress(f"running: {' '.join(self.running)}")
+
+    def print_log(self, path):
+        sys.stdout.buffer.write(path.read_bytes())
+        sys.stdout.flush()
+
+    def runnable(self, suites):
+        """Returns the suites that can run on this system, and names the others."""
+        is_linux = subprocess.check_output(["uname", "-s"], env=self.environment, text=True).strip() == "Linux"
+        if not is_linux and (skipped := [suite.name for suite in suites if suite.linux]):
+            print(f"skipped, because they need Linux: {' '.join(skipped)}", flush=True)
+        return [suite for suite in suites if is_linux or not suite.linux]
+
     def suite(self, suite, arguments=(), timeout=None, is_live=False, is_idle=False):
-        """Runs a suite. Unless its output is live, it goes to a log, which is printed at the end."""
+        """Runs a suite. Unless its output is live, it goes to a log, which is printed if the suite fails."""
         environment = {name: str(value) for name, value in suite.variables.items()} | self.environment
         if suite.release:
             environment["RELEASE"] = "1"
@@ -61,15 +100,20 @@ class Run:
         command = [*priority, "bash", "-eu", "-o", "pipefail", "-c", script, suite.name, *arguments]
 
         path = self.logs / f"{suite.name}.log"
+        self.running.append(suite.name)
         with path.open("w") as log:
             result = execute(command, environment, None if is_live else log, timeout)
+        self.running.remove(suite.name)
 
         with self.printing:
             self.results[suite.name] = result
             outcome = f"FAILED with {result.failure}" if result.failure else "passed"
-            print(f"\n===== {suite.name}: {outcome} after {clock(result.seconds)} =====", flush=True)
-            sys.stdout.buffer.write(path.read_bytes())
-            sys.stdout.flush()
+            print(f"===== {suite.name}: {outcome} after {clock(result.seconds)} =====", flush=True)
+            if result.failure:
+                self.print_log(path)
+            else:
+                for line in output.summary(path.read_text(errors="replace")):
+                    print(line, flush=True)
         return result
 
     def failed(self):

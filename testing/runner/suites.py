@@ -7,16 +7,16 @@ import os
 import sys
 from pathlib import Path
 
-try:
+if sys.version_info >= (3, 11):
     import tomllib
-except ImportError:
-    sys.exit("the tests need Python 3.11 or newer: name one, as in `make test PYTHON=python3.12`")
+else:
+    import tomli as tomllib
 
 ROOT = Path(__file__).resolve().parents[2]
 TARGET = ROOT / (os.environ.get("CARGO_TARGET_DIR") or "target")
 TIERS = {1: "make test", 2: "make test-all adds", "nightly": "make test-nightly", None: "by name only"}
 STAGES = ["compute", "wait", "mixed", "last"]
-INHERITED = ["needs", "command", "variables", "release", "stage"]
+INHERITED = ["needs", "command", "variables", "release", "stage", "linux"]
 
 
 @dataclasses.dataclass(frozen=True)
@@ -31,6 +31,7 @@ class Suite:
     stage: str = "compute"
     minutes: int | None = None
     alone: bool = False
+    linux: bool = False
     nightly: dict = dataclasses.field(default_factory=dict)
 
     def nightly_form(self):

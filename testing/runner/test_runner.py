@@ -42,6 +42,9 @@ SUITES = {
     "sends": ["echo > target/pipe", "needs = ['pipe']"],
     "receives": ["cat target/pipe; false", "needs = ['pipe']"],
     "measures": ["grep 'sends.*passed' testing/nightly.md; grep 'receives.*FAILED' testing/nightly.md", "alone = true"],
+    "chatty": ["seq 500; echo '12 passed, 1 skipped in 0.50s'; seq 501 900"],
+    "noisy": ["seq 1000 1500; false"],
+    "mounts": ["true", "needs = ['broken']", "linux = true"],
     "later": ["test -e target/suites/prints.time", "stage = 'wait'"],
 }
 
@@ -70,7 +73,7 @@ class InRepository(unittest.TestCase):
         self.commit = self.call("git", "rev-parse", "--short=8", "HEAD").stdout.strip()
 
     def call(self, *command, **variables):
-        variables["PATH"] = os.environ["PATH"]
+        variables.setdefault("PATH", os.environ["PATH"])
         return subprocess.run(command, cwd=self.root, env=variables, capture_output=True, text=True, check=False)
 
     def suite(self, names, *flags, **variables):
@@ -109,6 +112,29 @@ class InRepository(unittest.TestCase):
 
         self.assertEqual(result.returncode, 1)
         self.assertNotIn("<small>", result.stdout)
+
+    def test_only_a_failure_prints_more_than_its_summary(self):
+        lines = self.suite("chatty noisy ships").stdout.splitlines()
+
+        self.assertIn("12 passed, 1 skipped in 0.50s", lines)
+        self.assertEqual([int(line) for line in lines if line.isdigit()], list(range(1000, 1501)))
+        self.assertNotIn('echo "1" > target/binary', lines)
+        self.assertIn("\n900\n", (self.root / "target/suites/chatty.log").read_text())
+
+    def test_a_failed_build_prints_its_log(self):
+        self.assertIn("broken] Error 1", self.suite("unbuilt").stdout)
+
+    def test_another_system_skips_by_name_what_needs_linux(self):
+        uname = self.root / "target/uname"
+        uname.parent.mkdir()
+        uname.write_text("#!/bin/sh\necho Darwin\n")
+        uname.chmod(0o755)
+
+        result = self.suite("mounts prints", PATH=f"{uname.parent}:{os.environ['PATH']}")
+
+        self.assertEqual(result.returncode, 0)
+        self.assertIn("skipped, because they need Linux: mounts\n", result.stdout)
+        self.assertIn("prints: passed", result.stdout)
 
     def test_a_release_suite_gets_the_release_build(self):
         self.assertEqual(self.suite("ships").returncode, 0)
