@@ -1,14 +1,18 @@
 # The commands that people type; `make help` lists them. The rules for each SDK, the tests, the packages and the
 # documentation are in the included files. On Debian and Ubuntu, `make run` and `make test` install missing packages. On
-# other systems, install a C++17 compiler, make, libclang (for bindgen) and Rust 1.90 or newer first.
+# other systems, they print the command that does.
 
 SHELL := /bin/bash
 .SHELLFLAGS := -eu -o pipefail -c
 .DEFAULT_GOAL := help
 MAKEFLAGS += --no-print-directory
 
-# scripts/setup installs Go into the cache if the system has none that is new enough.
-export PATH := $(HOME)/.cargo/bin:$(or $(XDG_CACHE_HOME),$(HOME)/.cache)/folkmoot/go/bin:$(PATH)
+# scripts/setup puts the servers that tests use into the cache, and Go if the system has none that is new enough.
+CACHE := $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/folkmoot
+export PATH := $(CACHE)/bin:$(CACHE)/go/bin:$(HOME)/.cargo/bin:$(PATH)
+# Downloads may need an HTTP proxy, but it can't reach the servers on this machine.
+export no_proxy := localhost,127.0.0.1,127.0.0.0/8,0.0.0.0,::1$(shell hosts=$${no_proxy:-$${NO_PROXY:-}}; echo "$${hosts:+,$$hosts}")
+export NO_PROXY := $(no_proxy)
 export RUSTC_WRAPPER ?= $(abspath scripts/rustc-wrapper)
 # A test must never reach the cluster of a developer's current context.
 export FOLKMOOT_CONTEXTS_FILE := /dev/null
@@ -30,6 +34,10 @@ CARGO_BUILD = $(CARGO) build --profile $(PROFILE) --locked
 # All builds select the same packages, and then the targets in them. Cargo compiles a crate again for each set of
 # features, and the features depend on the selected packages. Only the code generators are built separately.
 ALL := --workspace $(addprefix --exclude folkmoot-,proto-gen bindgen)
+# These two test tools need Linux.
+ifneq ($(shell uname -s),Linux)
+ALL += $(addprefix --exclude folkmoot-,chaos bench)
+endif
 # Arguments for the program that a target runs, such as `make run ARGS='--name m1'`.
 ARGS ?=
 MEMBERS ?= 3
@@ -41,7 +49,7 @@ TIER :=
 
 ##@ Folkmoot
 
-run: build ### start a member on 127.0.0.1:2379 with its console, and an agent (RELEASE=1 for the optimised build)
+run: build ### build, and run `folkmoot dev`: a member on 127.0.0.1:2379, its console and an agent (RELEASE=1 to optimise)
 	$(BIN)/folkmoot dev $(ARGS)
 
 cluster: build ### start three members on this machine (MEMBERS=5 for five)
@@ -49,24 +57,26 @@ cluster: build ### start three members on this machine (MEMBERS=5 for five)
 
 # testing/suites.toml defines the suites, and the runner makes the targets that they need. TIMEOUT limits each suite, in
 # seconds, and LANES is how many run at a time.
-RUN_SUITES = $(PYTHON) testing/runner run $(TIMEOUT:%=--timeout %) $(LANES:%=--lanes %)
+RUNNER = $(TARGET)/runner/bin/python testing/runner
+RUN_SUITES = $(RUNNER) run $(TIMEOUT:%=--timeout %) $(LANES:%=--lanes %)
 
-test: setup-python ### test the server, the SDKs for Rust, Python, Node and Go, and the main examples
+# Their setup comes first, so that one message lists all that is missing.
+test: setup-test runner-env ### test the server, the SDKs for Rust, Python, Node and Go, and the main examples
 	@$(RUN_SUITES) --names '$(NAME)' --tier 1
 
-test-all: setup-python ### also test the JVM, Ruby, the console, operations and chaos, and run the lints
+test-all: setup-test-all runner-env ### also test the JVM, Ruby, the console, operations and chaos, and run the lints
 	@$(RUN_SUITES) --names '$(NAME)' --tier 1 2
 
-test-nightly: setup-python ### run the long suites with fresh seeds, for an hour or by NAME (see testing/nightly.md)
-	@$(PYTHON) testing/runner nightly --names '$(NAME)' $(LANES:%=--lanes %) $(ARGS)
+test-nightly: runner-env ### run the long suites with fresh seeds, for an hour or by NAME (see testing/nightly.md)
+	@$(RUNNER) nightly --names '$(NAME)' $(LANES:%=--lanes %) $(ARGS)
 
-suite: setup-python ### list the test suites, or run some: make suite NAME=chaos ROUNDS=5
+suite: runner-env ### list the test suites, or run some: make suite NAME=chaos ROUNDS=5
 	@$(RUN_SUITES) --names '$(NAME)' --tier $(TIER) $(if $(filter 1,$(NIGHTLY)),--nightly)
 
 check: setup-test console ### run only the tests that are closest to your change
 	scripts/check
 
-lint: setup-python ### check formatting, lints, generated code, links and dependencies
+lint: runner-env ### check formatting, lints, generated code, links and dependencies
 	@$(RUN_SUITES) --names '*-lint'
 
 fix: console/node_modules/.ready generators python-sync setup-go ### format, apply lint fixes and generate code
@@ -78,7 +88,7 @@ fix: console/node_modules/.ready generators python-sync setup-go ### format, app
 	cp testkit/member.sh sdk-go/folkmoottest/
 	$(IN_CONSOLE) npm run --silent format
 
-bench: setup-python ### compare Folkmoot with etcd, ZooKeeper, Consul and Redis, and write the results to docs/
+bench: runner-env ### compare Folkmoot with etcd, ZooKeeper, Consul and Redis, and write the results to docs/
 	@$(RUN_SUITES) --names bench
 	@ARGS= $(RUN_SUITES) --names bench-peers
 
@@ -100,10 +110,6 @@ setup:
 # Installs one of the groups of programs that scripts/setup knows, such as `make setup-test` or `make setup-jvm`.
 setup-%:
 	@scripts/setup $*
-
-setup-test: setup
-setup-test-all: setup-test
-setup-etcd: setup-go
 
 # ROCKSDB=no needs no C++ compiler, and makes the B-tree the default engine. A release build selects only the server, so
 # that it gets none of the features that the tests enable.

@@ -11,7 +11,7 @@ DIST := $(TARGET)/package/folkmoot
 LOCAL_PACKAGES := $(abspath $(TARGET))/local-packages
 
 # The quick starts of `make packages` also run against etcd.
-setup-packages: setup zig setup-ruby setup-go setup-jvm setup-packaged-etcd
+setup-packages: setup zig setup-ruby setup-go setup-jvm setup-etcd
 setup-packages: console/node_modules/.ready sdk-node/node_modules/.ready
 
 # The compiler and linker for other platforms, and for an older glibc.
@@ -21,7 +21,7 @@ zig: $(PYTHON_ENV)/ready
 dist-binary: setup console zig
 	$(IN_PYTHON_ENV) scripts/dist --out $(DIST)
 
-dist: setup-python setup-etcd dist-binary ### build and test the binary to ship
+dist: runner-env setup-etcd dist-binary ### build and test the binary to ship
 	FOLKMOOT=$(DIST) SEEDS=150 $(RUN_SUITES) --names 'differential crash tour'
 	@ls -lh $(DIST) $(DIST).debug
 

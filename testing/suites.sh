@@ -17,7 +17,10 @@ E2E_ENV=$TARGET/discovery
 CONSUL=$E2E_ENV/consul/bin/consul
 JVM=$TARGET/jvm
 LIBRARY=$TARGET/debug/libfolkmoot_ffi.so
-if [ "$(uname -s)" = Darwin ]; then LIBRARY=${LIBRARY%.so}.dylib; fi
+SYSTEM=$(uname -s)
+if [ "$SYSTEM" = Darwin ]; then LIBRARY=${LIBRARY%.so}.dylib; fi
+CORES=$(getconf _NPROCESSORS_ONLN)
+if [ "$SYSTEM" = Linux ]; then CORES=$(nproc); fi
 
 # The server under test, and the first seed of all random tests.
 FOLKMOOT=$(absolute "${FOLKMOOT:-$BIN/folkmoot}")
@@ -30,6 +33,7 @@ export COMPAT_CACHE=${COMPAT_CACHE:-$TARGET/compat}
 
 # These flags must select the same packages as ALL in the Makefile, or cargo would compile crates again.
 WORKSPACE=(--locked --workspace --exclude folkmoot-proto-gen --exclude folkmoot-bindgen)
+if [ "$SYSTEM" != Linux ]; then WORKSPACE+=(--exclude folkmoot-chaos --exclude folkmoot-bench); fi
 JAVA_FLAGS='-XX:TieredStopAtLevel=1 -XX:+UseSerialGC'
 
 # The Rust tests of the second tier: those of the test tools themselves, and those that take a minute on two cores.
@@ -37,6 +41,10 @@ SLOW_UNIT_TESTS='(package(/^folkmoot-(bench|chaos|checkers|sim)$/) | binary(serv
   | test(/token_that_has_ended_never_works_again|every_prefix_selects_the_command|the_page_of_a_command_only_refers/)
   | test(/a_tenant_within_an_equal_share_loses_nothing|callers_see_no_change_while_any_worker_is_up/))'
 SLOW_DEADLINE_TESTS='test(/sequences_of_recoveries|full_disk::the_documented_steps|a_blocked_runtime_is/)'
+
+# These read /proc, mount a tmpfs, listen on further loopback addresses or run util-linux's programs.
+LINUX_TESTS='(test(/full_disk|^greedy::|^metrics::|^children::|into_a_mount_point/)
+  | test(/common_etcd_command_lines|a_priority_change_affects_only|the_clock_counts_from_boot/))'
 
 # The Go tests and shared scenarios that run in the second tier, because they wait for real health checks or drains.
 SLOW_GO_TESTS='WorkThatIgnoresItsContextIsReplaced|^TestExample'
@@ -50,7 +58,7 @@ LARGE_TESTS='(test(with_ten_thousand_waiters) | test(one_report_after_a_long_out
 divide() { echo $((($1 + $2 - 1) / $2)); }
 
 newest_etcd() { scripts/setup which-etcd; }
-packaged_etcd() { scripts/setup which-etcd packaged; }
+old_etcd() { scripts/setup which-etcd old; }
 
 # Each of these runs a command with more variables. They combine, as in `with_binary with_node npm test`.
 with_binary() { FOLKMOOT_BINARY=$FOLKMOOT "$@"; }
@@ -61,18 +69,29 @@ with_maven() { MAVEN_OPTS="$JAVA_FLAGS -Dmaven.repo.local=$TARGET/maven" "$@"; }
 without_cgo() { CGO_ENABLED=0 GOFLAGS='-trimpath -buildvcs=false' "$@"; }
 
 cargo_test() { cargo test --profile $PROFILE "${WORKSPACE[@]}" "$@"; }
-nextest() { with_binary "$(scripts/setup which-nextest)" nextest run --cargo-profile $PROFILE "${WORKSPACE[@]}" "$@"; }
+nextest() {
+  with_binary "$(scripts/setup which-nextest)" nextest "$1" --cargo-profile $PROFILE "${WORKSPACE[@]}" "${@:2}"
+}
+# rust_tests FILTER ARGUMENT...: on other systems than Linux, names the tests that need it, and runs the rest.
+rust_tests() {
+  local filter=$1
+  if [ "$SYSTEM" != Linux ]; then
+    nextest list -E "($filter) & $LINUX_TESTS" "${@:2}" | sed 's/^/skipped, because it needs Linux: /'
+    filter="($filter) - $LINUX_TESTS"
+  fi
+  nextest run -E "$filter" "${@:2}"
+}
 # Both take a filter, and then arguments for nextest. .config/nextest.toml says which tests have a deadline.
-unit_tests() { nextest --profile deadlines --ignore-default-filter -E "$1 - (default() | $DIFFERENTIAL_CONTROLS)" "${@:2}"; }
-deadline_tests() { nextest --profile deadlines -E "$1 - $LARGE_TESTS" "${@:2}"; }
+unit_tests() { rust_tests "$1 - (default() | $DIFFERENTIAL_CONTROLS)" --profile deadlines --ignore-default-filter "${@:2}"; }
+deadline_tests() { rust_tests "$1 - $LARGE_TESTS" --profile deadlines "${@:2}"; }
 # Go's cache of test results doesn't notice a new server, hence -count.
 go_test() { with_binary go test -C sdk-go -vet=off -count=1 "$@"; }
 maven_test() { with_binary with_library with_maven mvn --batch-mode --no-transfer-progress "$@" surefire:test; }
 console_test() { (cd console && FOLKMOOT=$FOLKMOOT with_node npm test --silent -- "$@"); }
 
 ruff_check() {
-  with_python ruff format --check --quiet .
-  with_python ruff check --quiet .
+  with_python ruff format --check --quiet "${@:-.}"
+  with_python ruff check --quiet "${@:-.}"
 }
 
 e2e_python() { PATH=$PATH:/usr/sbin with_binary "$E2E_ENV/bin/python" "$@"; }
@@ -92,14 +111,14 @@ discovery_nightly() { NIGHTLY=1 discovery_python -m pytest -v "$@"; }
 frameworks_test() { ETCD=$(newest_etcd) PATH=$PATH:/usr/sbin examples_python -m pytest ../testing/e2e/frameworks "$@"; }
 recipes_nightly() { recipes_python -m pytest -v -s -m nightly "$@"; }
 
-# Compares SEEDS seeds with the newest etcd. A third as many each have users, use the JSON gateway, or run against the
-# packaged etcd.
+# Compares SEEDS seeds with the newest etcd. A third as many each have users, use the JSON gateway, or run against
+# etcd 3.4.
 differential() {
   local diff=("$BIN/folkmoot-differential" diff --start "$START" --folkmoot "$FOLKMOOT" "$@")
   "${diff[@]}" --seeds "$SEEDS" --etcd "$(newest_etcd)"
   "${diff[@]}" --seeds $(divide "$SEEDS" 3) --etcd "$(newest_etcd)" --profile auth
   "${diff[@]}" --seeds $(divide "$SEEDS" 3) --etcd "$(newest_etcd)" --profile gateway
-  "${diff[@]}" --seeds $(divide "$SEEDS" 3) --etcd "$(packaged_etcd)"
+  "${diff[@]}" --seeds $(divide "$SEEDS" 3) --etcd "$(old_etcd)"
 }
 
 # Injects ROUNDS rounds of faults into a cluster of each of the SIZES.

@@ -1,7 +1,7 @@
 # Builds and installs what the suites in suites.toml need. The Makefile at the root includes this file.
 
 .PHONY: tools programs bench-tools mutant-programs go-tools robustness-checker
-.PHONY: e2e-env discovery-programs consul envoy soak-env
+.PHONY: runner-env e2e-env discovery-programs consul envoy soak-env
 
 ##@ Test tools
 
@@ -10,6 +10,13 @@ tools: setup console ## build all binaries, including the test tools
 
 programs: setup console ## also build the Rust tests and examples
 	$(CARGO_BUILD) $(ALL) --lib --bins --tests --examples
+
+# Python 3.10 needs a package to read TOML.
+runner-env: $(TARGET)/runner/ready
+$(TARGET)/runner/ready: | setup-python
+	@$(PYTHON) -m venv --clear $(@D)
+	$(@D)/bin/$(PIP_INSTALL) 'tomli==2.5.0; python_version < "3.11"'
+	@touch $@
 
 bench-tools: setup
 	$(CARGO_BUILD) -p folkmoot-bench

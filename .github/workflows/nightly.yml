@@ -52,6 +52,9 @@ jobs:
             ~/.cache/go-build
           key: ci-${{ runner.arch }}-${{ steps.rust.outputs.version }}-${{ hashFiles('Cargo.lock') }}
           restore-keys: ci-${{ runner.arch }}-${{ steps.rust.outputs.version }}-
+      # The setup leaves these packages to us, because they start services.
+      - if: contains(fromJSON('["deploy", "kubernetes-links"]'), matrix.suite)
+        run: sudo apt-get update && sudo apt-get install -y podman netavark aardvark-dns iptables containernetworking-plugins
       # Loop devices, namespaces and containers need root. A failed test keeps its evidence in TMPDIR, whose name is short
       # because it also holds sockets.
       - run: |

@@ -9,7 +9,7 @@ import { Client } from 'folkmoot'
 export const BINARY = process.env['FOLKMOOT_BINARY'] ?? resolve('../target/debug/folkmoot')
 /** The stores for tests, as `folkmoot-testd` names them. */
 export const FOLKMOOT = `folkmoot=${BINARY}`
-export const ETCD = `etcd=${process.env['ETCD_BINARY'] ?? '/usr/bin/etcd'}`
+export const ETCD = `etcd=${process.env['ETCD_BINARY'] ?? 'etcd'}`
 
 let control: Promise<string> | undefined
 

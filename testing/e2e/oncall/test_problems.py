@@ -163,10 +163,10 @@ def test_runs_that_deployments_interrupt_are_no_problem(store):
     assert store.problems() == []
 
 
-@pytest.mark.parametrize("is_packaged_etcd", [False, True])
-def test_a_user_sees_only_the_problems_of_the_keys_that_it_may_read(site, is_packaged_etcd):
-    if is_packaged_etcd:
-        etcd = subprocess.check_output([ROOT / "scripts/setup", "which-etcd", "packaged"], text=True).strip()
+@pytest.mark.parametrize("is_old_etcd", [False, True])
+def test_a_user_sees_only_the_problems_of_the_keys_that_it_may_read(site, is_old_etcd):
+    if is_old_etcd:
+        etcd = subprocess.check_output([ROOT / "scripts/setup", "which-etcd", "old"], text=True).strip()
         store = Store(site.member(etcd, flags=["--bcrypt-cost=4"]).start())
     else:
         store = Store(site.member(flags=[NO_SYNC, "--bcrypt-cost=4"]).start())

@@ -111,7 +111,7 @@ def test_a_directory_with_the_data_of_both_is_refused_until_one_is_chosen(site, 
     assert "from etcd" in member.start().run("get", "key")
 
 
-@pytest.mark.parametrize("version", ["newest", "packaged"])
+@pytest.mark.parametrize("version", ["newest", "old"])
 def test_a_failed_start_of_etcd_does_not_stop_the_member(site, version):
     enter_image(site)
     member = site.member().start()

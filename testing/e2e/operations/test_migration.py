@@ -20,7 +20,7 @@ from harness import FOLKMOOT, ROOT, b64, until
 # A lone member loses no election, and starts sooner this way.
 QUICK = ["--heartbeat-interval=10", "--election-timeout=100", "--bcrypt-cost=4"]
 START = int(os.environ.get("PROPTEST_RNG_SEED", 1))
-VERSIONS = ["packaged", "newest"]
+VERSIONS = ["old", "newest"]
 both = pytest.mark.parametrize("version", VERSIONS)
 
 
@@ -28,8 +28,9 @@ both = pytest.mark.parametrize("version", VERSIONS)
 def programs(version):
     """Returns etcd, etcdctl, and the program that restores."""
     setup = lambda *words: subprocess.check_output([ROOT / "scripts/setup", *words], text=True).strip()
-    if version == "packaged" or not (tools := setup("which-etcd-tools")):
-        return setup("which-etcd", "packaged"), "etcdctl", shutil.which("etcdutl") or "etcdctl"
+    if version == "old":
+        return setup("which-etcd", "old"), "etcdctl", "etcdctl"
+    tools = setup("which-etcd-tools")
     return setup("which-etcd"), f"{tools}/etcdctl", f"{tools}/etcdutl"
 
 

@@ -149,8 +149,8 @@ def test_other_data_is_named_and_not_called_damaged(site):
 
 
 def test_an_import_reports_its_origin_and_all_that_it_leaves_behind(site):
-    etcd = site.member(programs("packaged")[0]).start(*QUICK, "--enable-v2")
-    packed = in_tar({"manifests.tar.gz": gzip.compress(b"x"), "snapshot.db": save(etcd, "packaged").read_bytes()})
+    etcd = site.member(programs("old")[0]).start(*QUICK, "--enable-v2")
+    packed = in_tar({"manifests.tar.gz": gzip.compress(b"x"), "snapshot.db": save(etcd, "old").read_bytes()})
     output = site.run("import", written(site, packed), *site.member().identity())
     assert f"({etcd.name}@" in output and "names=manifests.tar.gz" in output and "Left behind: members" in output
 

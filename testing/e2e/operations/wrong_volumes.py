@@ -281,7 +281,7 @@ class Machines:
             start_all(self.members)
 
     def _import(self, origin):
-        etcd = subprocess.check_output([ROOT / "scripts/setup", "which-etcd", "packaged"], text=True).strip()
+        etcd = subprocess.check_output([ROOT / "scripts/setup", "which-etcd", "old"], text=True).strip()
         with Site(env=self.site.env) as old_site:
             # With the same peer URLs and token, etcd has the ids that an empty cluster of Folkmoot would get.
             old = [

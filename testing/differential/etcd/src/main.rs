@@ -65,7 +65,7 @@ struct DiffArgs {
     #[arg(long, default_value_t = 40)]
     steps: usize,
     /// Path of the etcd binary, the reference.
-    #[arg(long, default_value = "/usr/bin/etcd")]
+    #[arg(long, default_value = "etcd")]
     etcd: PathBuf,
     /// Path of the folkmoot binary under test.
     #[arg(long)]

@@ -27,7 +27,7 @@ impl FromStr for Target {
     fn from_str(text: &str) -> Result<Target, String> {
         let (kind, path) = match text.split_once(':') {
             Some(("http" | "https", _)) => return Ok(Target::Url(text.to_owned())),
-            None if text == "etcd" => ("etcd", "/usr/bin/etcd"),
+            None if text == "etcd" => ("etcd", "etcd"),
             parts => parts.unwrap_or_default(),
         };
         match kind.parse::<Kind>() {
