@@ -227,7 +227,10 @@ report_missing() {
     brew) install='brew install' ;;
     *) install="sudo $manager install" ;;
   esac
-  local all_packages
+  local all_packages optional='' tool
+  for tool in $wanted; do
+    [[ $tools == *" $tool "* ]] || optional+=${optional:+ }$tool
+  done
   all_packages=$(packages "$manager" "${@:2}")
 
   {
@@ -240,6 +243,7 @@ report_missing() {
     if [[ $tools == *' rust '* ]]; then echo "    Rust 1.$RUST_MINOR_MIN or newer, from https://rustup.rs"; fi
     if [[ $tools == *' ruby '* && $manager != apt-get ]]; then echo '    gem install ffi minitest puma'; fi
     echo
+    if [ -n "$optional" ]; then echo "These packages are optional, and speed up the first build: $optional"; fi
     if [[ $tools == *' python '* ]]; then echo 'Python must be 3.10 or newer. PYTHON=python3.12 selects another one.'; fi
     if [[ $tools == *' c++ '* || $tools == *' libclang '* ]]; then
       echo 'make run ROCKSDB=no needs neither c++ nor libclang. LIBCLANG_PATH names the folder of a libclang.'

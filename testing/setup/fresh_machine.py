@@ -90,7 +90,8 @@ class Machine:
     def serves(self, is_root: bool) -> None:
         """Checks that `make run` serves a write and the console's pages."""
         member = self.site.member()
-        flags = f"--listen-client-urls {member.url} --listen-peer-urls {member.peer} --data-dir /tmp/data"
+        flags = f"--listen-client-urls {member.url} --advertise-client-urls {member.url}"
+        flags += f" --listen-peer-urls {member.peer} --data-dir /tmp/data"
         flags += "".join(f" --{name}-listen {self.site.address()}" for name in ("dns", "http", "xds"))
         member.process = self.site.spawn(*self.shell(f"make run ARGS='{flags}'", is_root), log=member.log)
 
