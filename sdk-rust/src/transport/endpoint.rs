@@ -411,14 +411,12 @@ impl Dialer {
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES))
     }
 
-    /// Returns the settings for a TCP connection without TLS.
-    fn plain(&self, target: &Target) -> Result<Endpoint> {
-        Ok(self
-            .endpoint(&target.url, &target.origin)?
-            .connect_timeout(self.connect_timeout)
-            .tcp_nodelay(true)
-            .tcp_keepalive(Some(KEEPALIVE))
-            .tcp_keepalive_interval(Some(KEEPALIVE)))
+    /// Returns the source of a member's sockets: a Unix socket, or TCP.
+    fn sockets_to(&self, target: &Target) -> Result<Sockets> {
+        match target.unix_sockets() {
+            Some(sockets) => Ok(sockets),
+            None => Ok(Sockets::Tcp(self.tcp(), parse(&target.url)?)),
+        }
     }
 
     /// Returns the endpoint and connector of a TLS connection, or `None` if the URL does not use TLS.
@@ -435,10 +433,7 @@ impl Dialer {
             Error::invalid(text)
         })?;
 
-        let sockets = match sockets.or_else(|| target.unix_sockets()) {
-            Some(sockets) => sockets,
-            None => Sockets::Tcp(self.tcp(), parse(&target.url)?),
-        };
+        let sockets = sockets.map_or_else(|| self.sockets_to(target), Ok)?;
         let connector = Connector::new(target, certificates.clone(), sockets, self.connect_timeout)?;
         // With `https`, tonic would try to encrypt the connection itself.
         Ok(Some((self.endpoint(&format!("http://{rest}"), &target.origin)?, connector)))
@@ -471,20 +466,13 @@ impl Dialer {
             return Ok(Link { name, target: target.clone(), channel, kv_channel, attempts });
         }
 
-        let channel;
-        let kv_channel;
-        match self.sockets.clone().map(Sockets::Supplied).or_else(|| target.unix_sockets()) {
-            Some(sockets) => {
-                let endpoint = self.endpoint(&target.origin, &target.origin)?;
-                channel = endpoint.connect_with_connector_lazy(sockets.clone());
-                kv_channel = UnaryChannel::new(&origin, sockets, origin.clone(), self.connect_timeout);
-            }
-            None => {
-                channel = self.plain(target)?.connect_lazy();
-                kv_channel =
-                    UnaryChannel::new(&origin, self.tcp(), parse(&target.url)?, self.connect_timeout);
-            }
-        }
+        let sockets = match &self.sockets {
+            Some(source) => Sockets::Supplied(source.clone()),
+            None => self.sockets_to(target)?,
+        };
+        let endpoint = self.endpoint(&target.origin, &target.origin)?;
+        let channel = endpoint.connect_with_connector_lazy(sockets.clone());
+        let kv_channel = UnaryChannel::new(&origin, sockets, origin.clone(), self.connect_timeout);
         Ok(Link {
             name,
             target: target.clone(),
@@ -528,11 +516,8 @@ impl Dialer {
         if let Some((endpoint, connector)) = self.encrypted(target, None)? {
             return endpoint.connect_with_connector(connector).await.map_err(unreachable);
         }
-        if let Some(sockets) = target.unix_sockets() {
-            let endpoint = self.endpoint(&target.origin, &target.origin)?;
-            return endpoint.connect_with_connector(sockets).await.map_err(unreachable);
-        }
-        self.plain(target)?.connect().await.map_err(unreachable)
+        let endpoint = self.endpoint(&target.origin, &target.origin)?;
+        endpoint.connect_with_connector(self.sockets_to(target)?).await.map_err(unreachable)
     }
 }
 

@@ -13,6 +13,7 @@ mod connections;
 mod connector;
 pub(crate) mod denial;
 pub(crate) mod endpoint;
+mod greeting;
 mod login;
 pub(crate) mod names;
 pub(crate) mod options;

@@ -7,11 +7,11 @@ use std::task::{Context, Poll};
 use futures_util::future::BoxFuture;
 use http::Uri;
 use http::uri::Authority;
-#[cfg(feature = "tls")]
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioIo;
 use tower_service::Service;
 
+use super::greeting::Greeted;
 use super::unary_channel::{BoxError, Socket};
 
 /// An endpoint of the form `unix://PATH` or `unix:PATH`, or the same with `unixs` for TLS.
@@ -50,14 +50,12 @@ impl std::fmt::Debug for SocketSource {
 /// Opens sockets to one member.
 #[derive(Clone, Debug)]
 pub(super) enum Sockets {
-    /// Only TLS uses this variant: without it, the channels use the [`HttpConnector`] directly.
-    #[cfg(feature = "tls")]
     Tcp(HttpConnector, Uri),
     Unix(String),
     Supplied(SocketSource),
 }
 
-/// Ignores the URI that is passed in, which cannot hold a path to a socket.
+/// Opens the sockets of connections without TLS. Ignores the URI that is passed in, which cannot hold a path to a socket.
 impl Service<Uri> for Sockets {
     type Response = TokioIo<Box<dyn Socket>>;
     type Error = BoxError;
@@ -68,7 +66,11 @@ impl Service<Uri> for Sockets {
     }
 
     fn call(&mut self, _: Uri) -> Self::Future {
-        Box::pin(self.clone().open())
+        let opening = self.clone().open();
+        Box::pin(async {
+            let socket: Box<dyn Socket> = Box::new(Greeted::new(opening.await?.into_inner()));
+            Ok(TokioIo::new(socket))
+        })
     }
 }
 
@@ -76,7 +78,6 @@ impl Sockets {
     /// Opens one socket.
     pub async fn open(self) -> Result<TokioIo<Box<dyn Socket>>, BoxError> {
         let socket: Box<dyn Socket> = match self {
-            #[cfg(feature = "tls")]
             Self::Tcp(mut tcp, url) => {
                 std::future::poll_fn(|cx| tcp.poll_ready(cx)).await?;
                 Box::new(tcp.call(url).await?.into_inner())
