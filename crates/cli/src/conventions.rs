@@ -46,6 +46,8 @@ pub struct Conventions {
     pub accepts_abbreviations: bool,
     /// Synonyms, plurals and units are accepted, as in `rm`, `members` and `--ttl 1m`.
     pub accepts_guesses: bool,
+    /// An empty argument, which is often an unset variable, neither selects all keys for a change nor becomes a password.
+    pub refuses_empty_arguments: bool,
     /// The name of the command that deletes keys.
     pub delete_command: &'static str,
     /// The flags after the name of a child process are its own, also without `--`.
@@ -135,7 +137,7 @@ pub struct Conventions {
     pub serve_command: &'static str,
     /// The client that the greeting suggests; `None` for this binary.
     pub suggested_client: Option<&'static str>,
-    /// A member has etcd's defaults: it never discards history on its own, and serves every web page.
+    /// A member has etcd's defaults: it never discards history on its own, and bootstraps with a majority.
     pub has_etcd_server_defaults: bool,
 }
 
@@ -180,6 +182,7 @@ impl Conventions {
             rewrites_command_line: is_tool,
             accepts_abbreviations: is_tool,
             accepts_guesses: !is_tool,
+            refuses_empty_arguments: !is_tool,
             delete_command: if is_tool { "del" } else { "delete" },
             child_takes_later_flags: !is_tool,
             has_only_offline_commands: is_etcdutl,

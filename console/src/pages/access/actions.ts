@@ -114,7 +114,8 @@ export const grant = (role: string) =>
     },
     button: 'Grant',
     command: ({ key, scope, access }) =>
-      sh`folkmoot role grant-permission ${role} ${access} ${{ key }}` + (scope === PREFIX ? ' --prefix' : ''),
+      sh`folkmoot role grant-permission ${role} ${access} ${{ key }}` +
+      (scope === PREFIX ? ` --prefix${key ? '' : ' --all-keys'}` : ''),
     run: ({ key, scope, access }) => change('grant', { role, access, key, is_prefix: scope === PREFIX }),
     done: 'Permission granted',
   })

@@ -182,19 +182,6 @@ fn only_del_takes_a_second_argument_as_the_end_of_a_range() {
 }
 
 #[test]
-fn only_del_takes_an_empty_key_for_all_keys() {
-    for flag in ["--prefix", "--from-key"] {
-        for name in ["delete", "rm", "remove"] {
-            assert!(
-                refusal(&format!("{name} '' {flag}")).contains(&format!("del '' {flag}")),
-                "{name} {flag}"
-            );
-        }
-        assert!(parse::<Cli>(words(&format!("folkmoot del '' {flag}"))).is_ok(), "{flag}");
-    }
-}
-
-#[test]
 fn a_secret_in_the_wrong_place_is_refused_and_not_repeated() {
     for (line, advice) in [
         ("set k=SEKRET", "KEY VALUE"),

@@ -166,7 +166,7 @@ pub(super) fn adapt_line(
 }
 
 /// Refuses `rm a z`, which looks as if it deleted two keys, but would delete all keys between them. Also refuses an
-/// empty bound of a range, which is often a variable that is not set.
+/// empty end of a range, which is often a variable that is not set.
 fn refuse_unintended_range(line: &CommandLine, spelling: &str) -> Result<(), clap::Error> {
     if !matches!(&line.path[..], [name] if are_synonyms(name, RANGE_DELETE)) {
         return Ok(());
@@ -181,16 +181,12 @@ fn refuse_unintended_range(line: &CommandLine, spelling: &str) -> Result<(), cla
 
     let arguments = line.arguments.iter().take_while(|word| !is_flag(word));
     let keys: Vec<_> = arguments.chain(line.escaped.iter().flatten()).collect();
-    let range_flag = ["prefix", "from-key"].into_iter().find(|long| line.get(long).is_some());
-    let text = match (&keys[..], range_flag) {
-        ([key], Some(long)) if key.is_empty() => format!(
-            "an empty key with --{long} selects all keys: to delete them, run `folkmoot {RANGE_DELETE} '' --{long}`"
-        ),
-        ([_, _, ..], _) => format!(
-            "{spelling} takes one key: run it once for each key, or select a range with --prefix or --range-end END"
-        ),
-        _ => return Ok(()),
-    };
+    if keys.len() < 2 {
+        return Ok(());
+    }
+    let text = format!(
+        "{spelling} takes one key: run it once for each key, or select a range with --prefix or --range-end END"
+    );
     Err(error(ErrorKind::InvalidValue, &text))
 }
 

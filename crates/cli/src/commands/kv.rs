@@ -57,6 +57,27 @@ impl IntervalArgs {
     }
 }
 
+/// The consent that a command needs before an empty key may delete or grant the whole store.
+#[derive(Args)]
+pub struct AllKeysArgs {
+    /// Let an empty KEY select all keys, with --prefix or --from-key
+    #[arg(long, hide = !conventions().refuses_empty_arguments)]
+    all_keys: bool,
+}
+
+impl AllKeysArgs {
+    /// Returns a usage error if an empty key begins a range, without the consent.
+    pub fn check(&self, interval: &IntervalArgs) -> Result<()> {
+        let is_range = interval.prefix || interval.from_key || interval.range_end.is_some();
+        if interval.key.is_empty() && is_range && !self.all_keys && conventions().refuses_empty_arguments {
+            return Err(Failure::usage(
+                "the key is empty, which selects all keys: check that its variable is set, or add --all-keys",
+            ));
+        }
+        Ok(())
+    }
+}
+
 /// Consistency of a read.
 #[derive(Clone, Copy, ValueEnum)]
 pub enum Consistency {
@@ -294,8 +315,7 @@ fn stdin_is_null() -> Result<bool> {
 
 /// Delete a key or a range of keys, and print their number
 ///
-/// Takes one key. Only the spelling `del`, as in etcdctl, takes a second argument: the end of a range. Only
-/// `del` takes an empty KEY with --prefix or --from-key, which deletes all keys.
+/// Takes one key. Only the spelling `del`, as in etcdctl, takes a second argument: the end of a range.
 #[derive(Args)]
 #[command(mut_arg("range_end", |end| end.hide(conventions().accepts_guesses)))]
 #[command(after_help = "\
@@ -303,10 +323,13 @@ Examples:
   folkmoot delete myshop/text
   folkmoot delete jobs/ --prefix                   all keys with this prefix
   folkmoot delete jobs/100 --range-end jobs/200    from 100 on, before 200
-  folkmoot delete myshop/text --prev-kv            prints the old value")]
+  folkmoot delete myshop/text --prev-kv            prints the old value
+  folkmoot delete '' --prefix --all-keys           every key in the store")]
 pub struct DelArgs {
     #[command(flatten)]
     interval: IntervalArgs,
+    #[command(flatten)]
+    consent: AllKeysArgs,
     /// Delete all keys from KEY on, and before END
     #[arg(long = "range-end", value_name = "END", conflicts_with = "range_end")]
     end: Option<OsString>,
@@ -321,6 +344,7 @@ pub struct DelArgs {
 impl DelArgs {
     /// Returns the request that the flags describe.
     pub fn request(&self) -> Result<Delete> {
+        self.consent.check(&self.interval)?;
         let end = self.end.as_ref().or(self.interval.range_end.as_ref());
         let delete = Delete::new(self.interval.keys_before(end)?);
         Ok(if self.prev_kv { delete.prev() } else { delete })

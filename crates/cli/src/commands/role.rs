@@ -12,7 +12,7 @@ use folkmoot_proto::etcdserverpb::{
     AuthRoleGrantPermissionRequest, AuthRoleListRequest, AuthRoleRevokePermissionRequest, ResponseHeader,
 };
 
-use super::kv::IntervalArgs;
+use super::kv::{AllKeysArgs, IntervalArgs};
 use super::permit::PermitArgs;
 use crate::context::Context;
 use crate::failure::Result;
@@ -72,8 +72,7 @@ Examples:
 Examples:
   folkmoot role grant-permission deployer read myshop/version
   folkmoot role grant-permission deployer readwrite jobs/ --prefix
-  folkmoot role grant-permission auditor read '' --prefix
-                                                   all keys")]
+  folkmoot role grant-permission auditor read '' --prefix --all-keys")]
     GrantPermission {
         /// Name
         role: String,
@@ -82,6 +81,8 @@ Examples:
         permission: Access,
         #[command(flatten)]
         interval: IntervalArgs,
+        #[command(flatten)]
+        consent: AllKeysArgs,
     },
     /// Revoke the access of a role to a key or a range of keys, exactly as it was granted
     #[command(after_help = "\
@@ -137,7 +138,8 @@ impl RoleArgs {
             }
             RoleCommand::List => print_roles(context).await,
             RoleCommand::Permit(args) => args.run(context).await,
-            RoleCommand::GrantPermission { role: name, permission, interval } => {
+            RoleCommand::GrantPermission { role: name, permission, interval, consent } => {
+                consent.check(&interval)?;
                 let text = format!("Role {name} updated");
                 let (key, range_end) = range(&interval)?;
                 let perm = Some(Permission { perm_type: Type::from(permission).into(), key, range_end });

@@ -10,6 +10,7 @@ use serde_json::{Map, Value};
 
 use super::role::{print_change, text as role_text};
 use crate::context::Context;
+use crate::conventions::conventions;
 use crate::failure::{Failure, Result};
 use crate::output::{json, plain};
 use crate::password::PasswordArgs;
@@ -145,7 +146,7 @@ impl UserArgs {
             UserCommand::Get { name, detail } => get(context, name, detail).await,
             UserCommand::List => list(context).await,
             UserCommand::Passwd { name, password } => {
-                let password = password.read(&name)?;
+                let password = not_empty(password.read(&name)?)?;
                 let request =
                     AuthUserChangePasswordRequest { name, password, hashed_password: String::new() };
                 let response = context.store().await?.messages().user_change_password(request).await?;
@@ -167,8 +168,20 @@ impl UserArgs {
     }
 }
 
+/// Refuses an empty password, with which anyone could log in.
+fn not_empty(password: String) -> Result<String> {
+    if password.is_empty() && conventions().refuses_empty_arguments {
+        return Err(Failure::usage(
+            "the password is empty: check that its variable is set; a user who logs in only by certificate needs \
+             `user add --no-password`",
+        ));
+    }
+    Ok(password)
+}
+
 async fn add(context: &Context, args: AddArgs) -> Result<()> {
     let (name, password) = args.credentials()?;
+    let password = password.map(not_empty).transpose()?;
     let text = format!("User {name} created");
     let request = AuthUserAddRequest {
         name,

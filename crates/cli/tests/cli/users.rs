@@ -128,7 +128,8 @@ fn user_and_role_output_matches_etcdctl() {
         let store = Server::start_as(kind);
         let other = Server::start_as(kind);
         for line in USERS_AND_ROLES.iter().chain(WITH_AUTHENTICATION) {
-            let ours = run(&mut store.command(words(line)), "");
+            let consent = line.ends_with("read '' --prefix").then_some("--all-keys");
+            let ours = run(store.command(words(line)).args(consent), "");
             let theirs = run(&mut etcdctl(other.endpoint(), words(line)), "");
             assert_eq!(visible(&ours), visible(&theirs), "{line} {kind:?}");
         }
