@@ -6,6 +6,7 @@
 use std::any::Any;
 use std::env;
 use std::ffi::OsString;
+use std::fs;
 use std::io::{self, Write as _};
 use std::net::{Ipv4Addr, TcpListener};
 use std::path::{Path, PathBuf};
@@ -203,8 +204,13 @@ fn serve(mut config: Config, companion: Option<Companion>) -> Result<()> {
     // Print the greeting only with console logging: plain text would break JSON log parsers.
     let greeting_config = (config.log_format == LogFormat::Console).then(|| config.clone());
     let data_dir = config.data_dir.clone();
+    // A directory that the user has chosen may hold other files too.
+    let hides_from_git = data_dir == conventions().default_data_dir(&config.name);
     let on_ready = |server: &Server| {
         let url = &server.client_urls()[0];
+        if hides_from_git {
+            hide_from_git(&data_dir);
+        }
         let companion = companion.map(|start| start(url, &data_dir));
 
         // The member is useful without its agent, so a failure is only reported.
@@ -227,6 +233,17 @@ fn serve(mut config: Config, companion: Option<Companion>) -> Result<()> {
         let advice = flags.map(|flags| format!("\nTo run beside it, add: {flags}")).unwrap_or_default();
         Failure::new(format!("{error}{advice}"))
     })
+}
+
+/// Keeps `git add -A` from staging a data directory that is in a working tree, as Python's virtual environments do.
+fn hide_from_git(data_dir: &Path) {
+    let file = data_dir.join(".gitignore");
+    let created = fs::File::create_new(&file).and_then(|mut file| file.write_all(b"*\n"));
+    if let Err(error) = created
+        && error.kind() != io::ErrorKind::AlreadyExists
+    {
+        tracing::warn!(%error, path = %file.display(), "cannot hide the data directory from git");
+    }
 }
 
 fn is_port_taken(error: &RunError) -> bool {
@@ -253,13 +270,6 @@ fn apply_etcd_defaults(config: &mut Config) {
 
     // Tools for etcd may start only a majority of a new cluster.
     config.bootstraps_like_etcd = true;
-
-    // etcd serves every web page by default.
-    for list in [&mut config.cors, &mut config.host_whitelist] {
-        if list.is_empty() {
-            list.push("*".into());
-        }
-    }
 }
 
 fn print_greeting(url: &str, config: &Config, of_companion: &str) {

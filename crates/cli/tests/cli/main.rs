@@ -13,6 +13,7 @@ mod problems;
 mod recipes;
 mod recovery;
 mod secured;
+mod slips;
 mod start_lines;
 mod support;
 mod users;

@@ -67,7 +67,11 @@ pub fn resolve(
     let is_in_image = root.is_some();
     let Some(root) = root else {
         let mut chosen = choose_protected(flags, variables, is_in_image)?;
+        let has_default_dir = chosen.value("data-dir").is_none_or(str::is_empty);
         chosen.config.data_dir = volumes::member_dir(&chosen.config, None)?;
+        if has_default_dir {
+            volumes::refuse_new_name(&chosen.config)?;
+        }
         return Ok(Start { chosen, user: None });
     };
 
@@ -168,7 +172,7 @@ fn choose_protected(
     let mut chosen = choose(flags, variables.clone().into_iter().collect())?;
     login.apply(&mut chosen.config)?;
     protection::check_settings(&variables, &chosen)?;
-    protection::check_listeners(&mut chosen, is_in_image)?;
+    protection::check_listeners(&chosen)?;
     protection::refuse_unknown(&variables, &chosen, is_in_image)?;
     Ok(chosen)
 }

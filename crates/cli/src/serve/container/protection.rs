@@ -81,34 +81,36 @@ pub fn check_settings(variables: &Variables, chosen: &ResolvedConfig) -> Result<
     Ok(())
 }
 
-/// Looks for TLS settings without a TLS listener in flags and in a configuration file. On a host they only get a
-/// warning, so that etcd's command lines keep working.
-pub fn check_listeners(chosen: &mut ResolvedConfig, is_in_image: bool) -> Result<(), String> {
+/// Fails if a flag or a configuration file has a TLS setting without a TLS listener.
+pub fn check_listeners(chosen: &ResolvedConfig) -> Result<(), String> {
     for setting in SETTINGS {
         let Some(urls_flag) = listener_without_tls(setting.flag, &chosen.config) else { continue };
         if chosen.value(setting.flag).is_none_or(|value| value.is_empty() || names::is_off(value)) {
             continue;
         }
 
-        let flag = format!("--{}", setting.flag);
-        let problem =
-            format!("{flag} has no effect without TLS: use https in {urls_flag}, or remove the setting");
-        if is_in_image {
-            return Err(problem);
-        }
-        chosen.warnings.push((flag, problem));
+        let flag = setting.flag;
+        return Err(format!(
+            "--{flag} has no effect without TLS: use https in {urls_flag}, or remove the setting"
+        ));
     }
     Ok(())
 }
 
 /// If `flag` needs a TLS listener and has none, returns the flag of the listeners.
 fn listener_without_tls(flag: &str, config: &Config) -> Option<&'static str> {
-    let (flag, urls, urls_flag) = match flag.strip_prefix("peer-") {
-        Some(flag) => (flag, &config.listen_peer_urls, "--listen-peer-urls"),
-        None => (flag, &config.listen_client_urls, "--listen-client-urls"),
-    };
-    let has_tls = urls.iter().any(|url| url.starts_with("https:") || url.starts_with("unixs:"));
-    (TLS_SETTINGS.contains(&flag) && !has_tls).then_some(urls_flag)
+    let has_tls =
+        |urls: &[String]| urls.iter().any(|url| url.starts_with("https:") || url.starts_with("unixs:"));
+    if let Some(flag) = flag.strip_prefix("peer-") {
+        return (TLS_SETTINGS.contains(&flag) && !has_tls(&config.listen_peer_urls))
+            .then_some("--listen-peer-urls");
+    }
+
+    // A certificate may be meant for the other listeners alone. A check of clients must also guard the keys.
+    let is_certificate = matches!(flag, "cert-file" | "auto-tls");
+    let others_have_tls = has_tls(&config.listen_metrics_urls) || has_tls(&config.listen_client_http_urls);
+    let has_effect = has_tls(&config.listen_client_urls) || (is_certificate && others_have_tls);
+    (TLS_SETTINGS.contains(&flag) && !has_effect).then_some("--listen-client-urls")
 }
 
 /// Fails if a variable that is not a setting seems to ask for protection that `chosen` may lack.

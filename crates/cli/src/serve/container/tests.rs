@@ -330,7 +330,7 @@ fn an_import_on_another_volume_is_not_ignored() {
 }
 
 #[test]
-fn a_tls_flag_without_a_tls_listener_is_refused_in_the_image_and_reported_on_a_host() {
+fn a_tls_flag_without_a_tls_listener_is_refused_in_the_image_and_on_a_host() {
     let container = Container::with_volume("data");
     for flag in ["client-cert-auth", "auto-tls", "peer-client-cert-auth", "peer-auto-tls"] {
         let source = format!("--{flag}");
@@ -338,10 +338,10 @@ fn a_tls_flag_without_a_tls_listener_is_refused_in_the_image_and_reported_on_a_h
         let flags = || vec![SettingValue { source: source.clone(), setting, value: "true".into() }];
 
         let in_image = resolve(flags(), [(IMAGE_ROOT.into(), container.0.path().into())]);
-        let on_host = resolve(flags(), []).expect("starts as etcd does");
+        let on_host = resolve(flags(), []);
 
         let reason = in_image.expect_err(flag);
         assert!(reason.starts_with(&format!("{source} has no effect without TLS")), "{reason}");
-        assert!(on_host.chosen.warnings.contains(&(source, reason)));
+        assert_eq!(on_host.expect_err(flag), reason);
     }
 }

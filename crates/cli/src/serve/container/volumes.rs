@@ -1,4 +1,4 @@
-//! Finds a container's volumes, and refuses to start a member that would ignore etcd's data.
+//! Finds a container's volumes, and refuses to start a member that would ignore etcd's data, or its own.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -83,6 +83,34 @@ pub fn member_dir(config: &Config, volumes: Option<&Volumes>) -> Result<PathBuf,
         volumes.refuse_other_data(config)?;
     }
     Ok(dir.clone())
+}
+
+/// Fails if a member would create a cluster in its default directory, beside the default directory of a name that isn't
+/// among the initial members. That is what a change of `--name` looks like.
+pub fn refuse_new_name(config: &Config) -> Result<(), String> {
+    let dir = &config.data_dir;
+    if has_member(dir) || config.initial_cluster_state == "existing" {
+        return Ok(());
+    }
+
+    let names =
+        Vec::from_iter(config.initial_cluster.split(',').filter_map(|member| member.split('=').next()));
+    let has_other_data = |path: &PathBuf| {
+        let is_default_dir = path.extension().is_some_and(|suffix| suffix == "folkmoot" || suffix == "etcd");
+        let is_peer = path.file_stem().is_some_and(|stem| names.iter().any(|name| stem == name.trim()));
+        is_default_dir && !is_peer && path != dir && (has_member(path) || etcd::has_data(path))
+    };
+    let folder = dir.parent().unwrap_or(Path::new(""));
+    let entries = folder.join(".").read_dir().into_iter().flatten().flatten();
+    let Some(other) = entries.map(|entry| folder.join(entry.file_name())).filter(has_other_data).min() else {
+        return Ok(());
+    };
+
+    let [other, own] = [&other, dir].map(|path| shell_word(&path.display().to_string()));
+    Err(format!(
+        "the name selects a new, empty data directory beside one that has data: to keep that data, pass --data-dir \
+         {other}; for a separate store, pass --data-dir {own}"
+    ))
 }
 
 fn has_import(dir: &Path) -> bool {

@@ -255,10 +255,10 @@ settings! {
         "tls-max-version" "TLS1.2|TLS1.3" "" "Newest version of TLS" =>
             |config, text| text_into(&mut config.tls_protocol.max_version, text);
         "cors" "ORIGIN,..." "" "Origins whose web pages may send requests, such as https://app.example; * for all"
-            differs "other origins are refused, and the default is * only under the name etcd" =>
+            differs "other origins are refused by default" =>
             |config, text| list_into(&mut config.cors, text);
         "host-whitelist" "HOST,..." "" "Accepted values of the Host header without TLS; * for all"
-            differs "foreign domain names are refused on loopback by default, except under the name etcd" =>
+            differs "foreign domain names are refused on loopback by default" =>
             |config, text| list_into(&mut config.host_whitelist, text);
         "auth-token" "TYPE[,OPTIONS]" "simple" "Tokens of users: simple, or jwt with its options" =>
             |config, text| text_into(&mut config.auth_token, text);

@@ -161,7 +161,7 @@ fn common_etcd_command_lines_start_a_member() {
             Some(_) => drop(list.args(["--cacert=ca.crt", "--cert=peer.crt", "--key=peer.key"])),
             None => {
                 assert!(is_healthy(reserved[0].address()), "{}", line.of);
-                assert!(serves_foreign_pages(reserved[0].address()), "as etcd does: {}", line.of);
+                assert!(!serves_foreign_pages(reserved[0].address()), "{}", line.of);
             }
         }
         let members = text(&run(list.current_dir(folder.path()), ""));
