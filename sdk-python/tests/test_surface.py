@@ -5,7 +5,7 @@ from __future__ import annotations
 import ast
 import inspect
 from pathlib import Path
-from typing import Any
+from typing import Any, get_origin
 
 import pytest
 
@@ -83,7 +83,8 @@ def test_every_public_name_is_documented() -> None:
     for module in (folkmoot, folkmoot.sync):
         for name in module.__all__:
             value = getattr(module, name)
-            if inspect.isclass(value):
+            # Python 3.10 also counts an alias such as `Callable[[], int]` as a class.
+            if inspect.isclass(value) and get_origin(value) is None:
                 assert value.__doc__, name
                 for method, member in vars(value).items():
                     if not method.startswith("_") and (callable(member) or isinstance(member, property)):

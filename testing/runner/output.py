@@ -18,7 +18,7 @@ SUMMARIES = {
     "Maven": r"\[\w+\] Tests run: .*Skipped: \d+",
     "minitest": r"\d+ runs, .*",
     "unittest": r"Ran \d+ tests? in .*|OK( \(.*\))?",
-    "our own tools": r"\d+ (seeds|scenarios run), .*|skipped\b.*",
+    "our own tools": r"\d+ (seeds|scenarios run), .*|skipped, because .*",
 }
 SUMMARY = re.compile("|".join(SUMMARIES.values()))
 

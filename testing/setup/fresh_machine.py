@@ -89,13 +89,9 @@ class Machine:
 
     def serves(self, is_root: bool) -> None:
         """Checks that `make run` serves a write and the console's pages."""
-        member = self.site.member()
-        flags = f"--listen-client-urls {member.url} --advertise-client-urls {member.url}"
-        flags += f" --listen-peer-urls {member.peer} --data-dir /tmp/data"
-        flags += "".join(f" --{name}-listen {self.site.address()}" for name in ("dns", "http", "xds"))
-        member.process = self.site.spawn(*self.shell(f"make run ARGS='{flags}'", is_root), log=member.log)
-
-        member.ready(seconds=BUILD_SECONDS)
+        member = self.site.dev()
+        member.program = [*self.shell('make run ARGS="$*"', is_root), "bash"]
+        member.launch("--data-dir=/tmp/data").ready(seconds=BUILD_SECONDS)
         member.put("greeting", "hello")
         if b"without the pages" in member.request("/console/"):
             raise Failure("the console has no pages")

@@ -62,6 +62,9 @@ impl Program {
     }
 }
 
+/// etcd doesn't get this flag, with which 3.4.13 doesn't even write its log, and so loses data when it is killed.
+const NO_FSYNC: &str = "--unsafe-no-fsync";
+
 /// Settings of a member. Changes take effect at its next start.
 #[derive(Clone, Debug)]
 pub struct Settings {
@@ -151,7 +154,7 @@ impl Settings {
             .args(["--initial-advertise-peer-urls", &self.peer_url()])
             .args(["--initial-cluster", &self.initial_cluster, "--initial-cluster-token", &self.token])
             .args(["--initial-cluster-state", if self.joins { "existing" } else { "new" }])
-            .args(&self.flags)
+            .args(self.flags.iter().filter(|flag| self.program.kind != Kind::Etcd || *flag != NO_FSYNC))
             // Ctrl-C in the terminal must reach only this program, which then ends its members.
             .process_group(0)
             .stdin(Stdio::null())

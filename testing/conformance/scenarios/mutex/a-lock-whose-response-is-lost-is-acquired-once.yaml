@@ -5,6 +5,8 @@ clauses: [M-2, C-4]
 actors:
   a: {ttl: 10}
 steps:
+  # A new connection sends no request before the store has responded.
+  - {actor: a, op: kv.get, args: {key: k}}
   - {ctl: partition, args: {client: a, ways: from_store}}
   - {actor: a, op: mutex.lock, args: {name: m}, async: true, save: g}
   - {ctl: wait_until, args: {prefix: m/, count: 1}, save: line}
