@@ -22,6 +22,10 @@ PYTHON ?= python3
 VERSION := $(shell sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml)
 HOST = $(shell PATH='$(PATH)' rustc --print host-tuple 2>/dev/null)
 TARGET := $(or $(CARGO_TARGET_DIR),target)
+# make splits a path at each space, so a rule could delete a folder outside the clone.
+ifneq ($(words $(CURDIR) $(TARGET)),2)
+$(error the path of the clone or of CARGO_TARGET_DIR has a space, which make can't handle: move it)
+endif
 PIP_INSTALL := pip install --quiet --disable-pip-version-check
 
 # RELEASE=1 selects the optimised build, for any target.
@@ -94,6 +98,8 @@ bench: runner-env ### compare Folkmoot with etcd, ZooKeeper, Consul and Redis, a
 
 clean: ## delete all that cargo has built
 	$(CARGO) clean
+	@# The rules of these files also install a newer Node into the target directory.
+	rm -f {console,sdk-node,docs/site}/node_modules/.ready
 
 # A comment with three number signs describes a command that people type, and one with two describes another target.
 help:

@@ -8,6 +8,7 @@
 SERVERS=' redis-server haproxy prometheus '
 RUST_MINOR_MIN=$(sed -En 's/^rust-version = "1\.([0-9]+).*/\1/p' "${root:?}/Cargo.toml")
 PYTHON=${PYTHON:-python3}
+PYTHON_HINT='Python must be 3.10 or newer. PYTHON=python3.12 selects another one.'
 
 # What `need` and `want` have found to be missing, separated by spaces.
 missing=''
@@ -181,14 +182,24 @@ install_missing() {
     if [[ $manager == apt-get && $SERVERS == *" $tool "* ]]; then unpacked+=" $tool"; else installed+=" $tool"; fi
   done
 
-  if [[ -n $installed && $manager == apt-get && "$installed " != *' rust '* ]] && apt_install $installed; then
+  if [[ -n $installed && $manager == apt-get ]] && may_install "$installed " && apt_install $installed; then
     hash -r
     installed=$(broken $installed)
+    if [ -n "$installed" ]; then
+      say "the system's packages of these tools are too old or broken, put others on the PATH:$installed"
+      if [[ $installed == *python* ]]; then say "$PYTHON_HINT"; fi
+      exit 1
+    fi
   fi
   [ -z "$installed" ] || report_missing "$manager" $installed
 
   for tool in $unpacked; do unpack "$tool"; done
   missing='' wanted=''
+}
+
+# Fails for a list with Rust, which the user chooses, or with Ubuntu's Chromium, which installs the service snapd.
+may_install() {
+  [[ $1 != *' rust '* ]] && ! { [[ $1 == *' chromium '* ]] && grep -qs '^ID=ubuntu' /etc/os-release; }
 }
 
 # apt_install TOOL...: fails without root. Also installs the optional tools, if the system offers them.
@@ -237,14 +248,14 @@ report_missing() {
     echo "setup: these tools are missing or too old:${tools% }"
     echo 'Install them, and then run make again:'
     echo
-    if [[ $(uname -s) == Darwin && $tools == *' cc '* ]]; then echo '    xcode-select --install'; fi
+    if [[ $(uname -s) == Darwin && $tools =~ \ (cc|c\+\+|libclang|make)\  ]]; then echo '    xcode-select --install'; fi
     if [[ -n $manager && -n $all_packages ]]; then echo "    $install $all_packages"; fi
     if [[ -z $manager && -n $all_packages ]]; then echo "    the packages for these, from your system: $all_packages"; fi
     if [[ $tools == *' rust '* ]]; then echo "    Rust 1.$RUST_MINOR_MIN or newer, from https://rustup.rs"; fi
     if [[ $tools == *' ruby '* && $manager != apt-get ]]; then echo '    gem install ffi minitest puma'; fi
     echo
     if [ -n "$optional" ]; then echo "These packages are optional, and speed up the first build: $optional"; fi
-    if [[ $tools == *' python '* ]]; then echo 'Python must be 3.10 or newer. PYTHON=python3.12 selects another one.'; fi
+    if [[ $tools == *' python '* ]]; then echo "$PYTHON_HINT"; fi
     if [[ $tools == *' c++ '* || $tools == *' libclang '* ]]; then
       echo 'make run ROCKSDB=no needs neither c++ nor libclang. LIBCLANG_PATH names the folder of a libclang.'
     fi
@@ -256,18 +267,19 @@ report_missing() {
 # unpack SERVER: unpacks a package and the libraries that it lacks into the cache, and adds its programs to the cache's
 # folder `bin`. It needs no root, because apt gets lists and downloads of its own.
 unpack() {
-  local folder=${cache:?}/servers/$1 apt=$cache/servers/apt
+  local folder=${cache:?}/servers/$1
+  local apt=$folder/apt
   local private=(-qq -o "Dir::State::Lists=$apt/lists" -o "Dir::Cache=$apt" -o Debug::NoLocking=1)
   private+=(-o "APT::Sandbox::User=$(id -un)")
 
-  rm -rf "$folder" "$apt/archives"
+  rm -rf "$folder"
   mkdir -p "$folder" "$apt/lists/partial" "$apt/archives/partial" "$cache/bin"
   run apt-get update "${private[@]}" || true
   run apt-get install "${private[@]}" -y --download-only --reinstall --no-install-recommends "$1" >/dev/null
 
   local file
   for file in "$apt"/archives/*.deb; do dpkg-deb --extract "$file" "$folder"; done
-  rm -rf "$apt/archives"
+  rm -rf "$apt"
 
   local libraries='' programs=$1 program
   for file in "$folder"/{,usr/}lib/*-linux-*; do libraries+=$file:; done

@@ -8,7 +8,7 @@ import unittest
 from pathlib import Path
 
 SETUP = Path(__file__).resolve().parents[2] / "scripts/setup"
-BASICS = ["bash", "sh", "env", "sed", "cat", "chmod", "mkdir", "rm", "true"]
+BASICS = ["bash", "sh", "env", "sed", "grep", "cat", "chmod", "mkdir", "rm", "true"]
 # A compiler that can link only against the files that a test has marked.
 COMPILER = 'cat >/dev/null; for word; do case $word in */libclang*) [ "$(cat "$word")" = good ] || exit 1;; esac; done'
 WORKING = {
@@ -167,6 +167,25 @@ class Setup(unittest.TestCase):
 
         [installation] = machine.installations()
         self.assertTrue(installation.endswith(" nodejs npm curl ca-certificates unzip zstd bzip2"))
+
+    def test_a_package_that_is_too_old_is_not_recommended_again(self):
+        machine = self.machine()
+        machine.stub("id", "echo 0")
+        machine.stub("python3", "exit 1")
+
+        result = machine.setup("python")
+
+        self.assertEqual(result.returncode, 1)
+        self.assertIn("PYTHON=", result.stderr)
+        self.assertNotIn("sudo", result.stderr)
+
+    def test_a_clone_with_a_space_in_its_path_is_refused(self):
+        clone = self.machine().folder / "my code"
+        clone.mkdir()
+        command = ["make", "--dry-run", "-f", SETUP.parents[1] / "Makefile", "cli-packages"]
+        self.assertIn(
+            "has a space", subprocess.run(command, cwd=clone, capture_output=True, text=True, check=False).stderr
+        )
 
     def test_a_refused_sudo_ends_with_the_same_message(self):
         machine = self.machine()
