@@ -84,6 +84,15 @@ impl Passwords {
         hashed.map_err(|_| Error::PasswordTooLong)
     }
 
+    /// Returns whether a password from the member's own settings has this hash. It doesn't count as a login.
+    ///
+    /// # Errors
+    /// `TooManyRequests` if the hashing queue is full.
+    pub async fn matches(&self, password: Secret, hash: String) -> Result<bool, Error> {
+        let cost = self.cost;
+        self.queue.run(move || matches_hash(&password, Some(&hash), cost)).await
+    }
+
     /// Checks the password of a login from `address`. `hash` is `None` for a user that does not exist; the check then
     /// takes as long as for a real user.
     ///

@@ -2,7 +2,8 @@
 //! `ETCD_ROOT_PASSWORD` stands for a file whose only user is root.
 //!
 //! Each start proposes only the changes that the cluster lacks. So members may start together, and a start completes the
-//! work of one that has crashed. Passwords of existing users, other users and other roles never change.
+//! work of one that has crashed. It sets a password or deletes a user only if the declaration has changed since this
+//! member's last start. Other users and other roles never change.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -22,6 +23,7 @@ use folkmoot_proto::etcdserverpb as pb;
 use serde::Deserialize;
 use zeroize::Zeroizing;
 
+use super::declared_users::DeclaredUsers;
 use crate::api::prefix_end;
 use crate::auth::{PASSWORD_BYTES_MAX, Secret};
 use crate::config::{Config, ConfigError, Password};
@@ -53,6 +55,8 @@ struct User {
 /// The checked content of the file.
 pub struct AuthFile {
     users: Vec<User>,
+    /// Whether it lists all declared users. A root password says nothing about those of an earlier file.
+    is_complete: bool,
 }
 
 impl AuthFile {
@@ -74,7 +78,8 @@ impl AuthFile {
         };
         let password =
             password.map_err(|reason| ConfigError(format!("cannot use the root password: {reason}")))?;
-        Ok(Some(Self { users: vec![User { name: ROOT.to_owned(), password, permissions: Vec::new() }] }))
+        let root = User { name: ROOT.to_owned(), password, permissions: Vec::new() };
+        Ok(Some(Self { users: vec![root], is_complete: false }))
     }
 
     /// Reads the file, and the passwords that it names.
@@ -92,7 +97,7 @@ impl AuthFile {
         }
 
         let users = entries.into_iter().map(|(name, entry)| User::load(path, name, &entry));
-        Ok(Self { users: users.collect::<Result<_, _>>()? })
+        Ok(Self { users: users.collect::<Result<_, _>>()?, is_complete: true })
     }
 
     /// Returns once the users exist, and authentication is enabled on this member.
@@ -117,11 +122,27 @@ impl AuthFile {
         Ok(())
     }
 
-    /// Proposes the missing users and permissions, and then enables authentication. It can be repeated after an error.
+    /// Proposes the changes of users and permissions, and then enables authentication. It can be repeated after an error.
     async fn try_apply(&self, node: &NodeHandle) -> Result<(), CallError> {
+        let dir = node.disk().data_dir();
+        let earlier = DeclaredUsers::read(dir);
+        let mut declared = earlier.clone();
         for user in &self.users {
-            user.apply(node).await?;
+            let hash = user.apply_password(node, earlier.hashes.get(&user.name)).await?;
+            user.apply_role(node).await?;
+            declared.hashes.insert(user.name.clone(), hash);
         }
+
+        let is_removed =
+            |name: &&String| self.is_complete && self.users.iter().all(|user| user.name != **name);
+        for name in earlier.hashes.keys().filter(is_removed) {
+            delete_user(node, name).await?;
+            declared.hashes.remove(name);
+        }
+        if declared != earlier {
+            declared.write(dir);
+        }
+
         if !node.authenticator().is_enabled() {
             propose(node, Kind::AuthEnable, pb::AuthEnableRequest {}).await?;
             tracing::info!("enabled authentication before accepting clients");
@@ -157,9 +178,57 @@ impl User {
         Ok(Self { name, password, permissions: permissions.collect() })
     }
 
-    /// Proposes the parts that the cluster lacks: the user's role, its permissions, the user, and the grant of the
-    /// role.
-    async fn apply(&self, node: &NodeHandle) -> Result<(), CallError> {
+    /// Adds the user, or sets its password if that isn't the one behind `earlier`, the hash from the last start. Returns
+    /// the hash for the next start.
+    async fn apply_password(&self, node: &NodeHandle, earlier: Option<&String>) -> Result<String, CallError> {
+        let passwords = node.authenticator().passwords();
+        let matches = |hash: &String| passwords.matches(self.password.clone(), hash.clone());
+        let name = self.name.clone();
+
+        let state = node.authenticator().load();
+        let Some(stored) =
+            state.user(&name).map(|user| String::from_utf8_lossy(&user.password.0).into_owned())
+        else {
+            let hash = passwords.hash(self.password.clone()).await?;
+            let hashed_password = STANDARD.encode(&hash);
+            propose(
+                node,
+                Kind::UserAdd,
+                pb::AuthUserAddRequest { name, hashed_password, ..Default::default() },
+            )
+            .await?;
+            return Ok(hash);
+        };
+
+        // Setting the same password again would end the user's logins.
+        if matches(&stored).await? {
+            return Ok(stored);
+        }
+        if let Some(earlier) = earlier
+            && matches(earlier).await?
+        {
+            return Ok(earlier.clone());
+        }
+
+        let hash = passwords.hash(self.password.clone()).await?;
+        // A user without a password logs in by certificate, and the store keeps it that way.
+        if earlier.is_none() || state.user(&name).is_some_and(|user| user.no_password) {
+            tracing::warn!(
+                user = name,
+                "the user already exists, and keeps a password that differs from the declared one: set it with \
+                 `folkmoot user passwd`"
+            );
+            return Ok(hash);
+        }
+        tracing::info!(user = name, "the declared password has changed, setting it");
+        let hashed_password = STANDARD.encode(&hash);
+        let request = pb::AuthUserChangePasswordRequest { name, hashed_password, ..Default::default() };
+        propose(node, Kind::UserChangePassword, request).await?;
+        Ok(hash)
+    }
+
+    /// Proposes the parts that the cluster lacks: the user's role, its permissions, and the grant of the role.
+    async fn apply_role(&self, node: &NodeHandle) -> Result<(), CallError> {
         let state = node.authenticator().load();
         let role = if self.name == ROOT { ROOT.to_owned() } else { format!("{ROLE_PREFIX}{}", self.name) };
         if !state.roles().any(|(name, _)| **name == *role) {
@@ -169,15 +238,7 @@ impl User {
             self.set_permissions(node, &role).await?;
         }
 
-        let existing = state.user(&self.name);
-        if existing.is_none() {
-            let hash = node.authenticator().passwords().hash(self.password.clone()).await?;
-            let hashed_password = STANDARD.encode(hash);
-            let request =
-                pb::AuthUserAddRequest { name: self.name.clone(), hashed_password, ..Default::default() };
-            propose(node, Kind::UserAdd, request).await?;
-        }
-        if !existing.is_some_and(|user| user.has_role(&role)) {
+        if !state.user(&self.name).is_some_and(|user| user.has_role(&role)) {
             let request = pb::AuthUserGrantRoleRequest { user: self.name.clone(), role };
             propose(node, Kind::UserGrantRole, request).await?;
         }
@@ -202,6 +263,21 @@ impl User {
         }
         Ok(())
     }
+}
+
+/// Deletes a user that the file no longer has, with its role, unless another member has done so.
+async fn delete_user(node: &NodeHandle, name: &str) -> Result<(), CallError> {
+    let state = node.authenticator().load();
+    if state.user(name).is_some() {
+        tracing::info!(user = name, "the user was removed from --auth-file, deleting it");
+        propose(node, Kind::UserDelete, pb::AuthUserDeleteRequest { name: name.to_owned() }).await?;
+    }
+
+    let role = format!("{ROLE_PREFIX}{name}");
+    if state.roles().any(|(name, _)| **name == *role) {
+        propose(node, Kind::RoleDelete, pb::AuthRoleDeleteRequest { role }).await?;
+    }
+    Ok(())
 }
 
 /// Proposes a change of users or roles. A change that is already made counts as a success.

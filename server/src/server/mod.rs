@@ -10,6 +10,7 @@
 mod auth_file;
 mod auto;
 mod bootstrap;
+mod declared_users;
 mod disk_wait;
 mod force;
 mod next_start;

@@ -46,6 +46,58 @@ def test_a_start_completes_the_users_and_updates_their_prefixes_but_keeps_passwo
     member.run("--user=root:kept", "user", "list")
 
 
+def logins(member, *credentials):
+    """Returns those of the credentials that log in."""
+
+    def works(name, password):
+        try:
+            return member.call("auth/authenticate", name=name, password=password)
+        except ErrorResponse as error:
+            assert b"authentication failed" in error.body
+
+    until(lambda: member.call("auth/status"))
+    return [given for given in credentials if works(*given.split(":"))]
+
+
+def test_a_changed_declaration_takes_effect_and_an_unchanged_one_undoes_nothing(site):
+    everyone = ["root:old", "root:new", "root:manual", "agent:old", "agent:new", "kim:own"]
+    first, second, third = site.cluster()
+    given = flags(site, {"root": USER, "agent": USER}, "old")
+    for member in first, second, third:
+        member.launch(*given)
+    for member in first, second, third:
+        assert logins(member, *everyone) == ["root:old", "agent:old"]
+    first.run("--user=root:old", "user", "add", "kim:own")
+
+    def restart(member, users, password):
+        member.kill()
+        return logins(member.launch(*flags(site, users, password)), *everyone)
+
+    assert restart(first, {"root": USER, "agent": USER}, "new") == ["root:new", "agent:new", "kim:own"]
+    assert restart(second, {"root": USER, "agent": USER}, "old") == ["root:new", "agent:new", "kim:own"]
+    assert restart(second, {"root": USER}, "new") == ["root:new", "kim:own"]
+    assert "auth-file:agent" not in second.run("--user=root:new", "role", "list")
+
+    token = second.call("auth/authenticate", name="root", password="new")["token"]
+    assert restart(third, {"root": USER}, "new") == ["root:new", "kim:own"]
+    second.call("auth/user/changepw", token, name="root", password="manual")
+    assert restart(first, {"root": USER}, "new") == ["root:manual", "kim:own"]
+
+
+def test_a_directory_of_an_earlier_build_keeps_its_users_until_the_next_change(site):
+    member = site.member()
+    everyone = ["root:a", "root:b", "root:c", "agent:a"]
+    assert logins(member.launch(*flags(site, {"root": USER, "agent": USER}, "a")), *everyone) == ["root:a", "agent:a"]
+    member.stop()
+    (member.data_dir / "member/declared-users").unlink()
+
+    assert logins(member.launch(*flags(site, {"root": USER}, "b")), *everyone) == ["root:a", "agent:a"]
+    assert "keeps a password that differs" in member.latest_log()
+    member.stop()
+    member.launch("--bcrypt-cost=4", env={"ETCD_ROOT_PASSWORD": "c"})
+    assert logins(member, *everyone) == ["root:c", "agent:a"]
+
+
 @pytest.mark.nightly
 def test_a_member_that_cannot_enable_authentication_yet_gives_no_snapshot(site):
     member, *_ = start_all(site.cluster())

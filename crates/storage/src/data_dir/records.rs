@@ -22,6 +22,8 @@ pub enum RecordFile {
     Repaired,
     /// A copy of the member table.
     Peers,
+    /// The users that the settings declared at the last start.
+    DeclaredUsers,
 }
 
 impl DataDir {
@@ -64,6 +66,7 @@ impl DataDir {
             RecordFile::Damage => "damage",
             RecordFile::Repaired => "repaired",
             RecordFile::Peers => "peers",
+            RecordFile::DeclaredUsers => "declared-users",
         })
     }
 }
