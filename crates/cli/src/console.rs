@@ -89,7 +89,7 @@ impl ConsoleArgs {
             is_read_only: self.read_only,
             worker: || {
                 let mut command = own_command()?;
-                command.args(std::env::args_os().skip(1)).arg("--worker=of-console");
+                command.args(&crate::conventions::original_arguments()[1..]).arg("--worker=of-console");
                 Ok(command)
             },
         });

@@ -141,11 +141,17 @@ pub struct Conventions {
     pub has_etcd_server_defaults: bool,
 }
 
+/// Returns the command line as it was at the first call. In `std::env::args_os`, passwords are masked after that.
+pub fn original_arguments() -> &'static [OsString] {
+    static ORIGINAL: LazyLock<Vec<OsString>> = LazyLock::new(|| std::env::args_os().collect());
+    &ORIGINAL
+}
+
 /// Returns the command line of this process, starting with the program that it stands in for.
 ///
 /// The image's entry point is `folkmoot`, so a container's command `etcd --name a` arrives as `folkmoot etcd --name a`.
 pub fn arguments() -> Vec<OsString> {
-    let mut words: Vec<OsString> = std::env::args_os().collect();
+    let mut words = original_arguments().to_vec();
     if let [program, first, ..] = words.as_slice() {
         // A flag can end like a program's path, as `--data-dir=/var/lib/etcd` does.
         let is_flag = first.as_encoded_bytes().starts_with(b"-");

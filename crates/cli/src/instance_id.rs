@@ -9,7 +9,12 @@ const IGNORED_FLAGS: [&str; 5] = ["--user", "--password", "--auth-jwt-token", "-
 
 /// Returns the arguments from which the id is generated.
 pub fn program_arguments() -> Vec<String> {
-    without_ignored_flags(std::env::args_os().skip(1).map(|argument| argument.to_string_lossy().into_owned()))
+    without_ignored_flags(
+        crate::conventions::original_arguments()
+            .iter()
+            .skip(1)
+            .map(|argument| argument.to_string_lossy().into_owned()),
+    )
 }
 
 /// Returns the name and the value of the variable that passes the id on.

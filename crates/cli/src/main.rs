@@ -47,12 +47,14 @@ mod signals;
 mod units;
 mod values;
 mod variables;
+mod visible_arguments;
 mod words;
 
 /// With this variable, the tests of upgrades run this binary as a later release with a new format.
 const NEXT_FORMAT_VARIABLE: &str = "UNSAFE_FOLKMOOT_NEXT_FORMAT";
 
 fn main() -> ExitCode {
+    visible_arguments::mask();
     if env::var_os(NEXT_FORMAT_VARIABLE).is_some() {
         folkmoot_server::pretend_next_format();
     }

@@ -3,6 +3,7 @@
 //! The other modules of this crate use only interfaces that Linux and macOS share.
 
 use std::io;
+use std::os::unix::fs::FileExt as _;
 use std::path::PathBuf;
 
 use rustix::process::{Pid, test_kill_process_group};
@@ -47,6 +48,28 @@ pub fn drop_root(user: u32) -> io::Result<()> {
     #[cfg(target_os = "linux")]
     rustix::process::set_dumpable_behavior(rustix::process::DumpableBehavior::Dumpable)?;
     Ok(())
+}
+
+/// Overwrites the command line that other processes see. Both arguments have the words with zero bytes between them, and
+/// the same length. Fails without Linux's `/proc`.
+pub fn replace_command_line(current: &[u8], new: &[u8]) -> io::Result<()> {
+    // The position after the name, which may contain blanks and ends with a parenthesis: see proc_pid_stat(5).
+    const ARGUMENTS_START: usize = 45;
+    assert_eq!(current.len(), new.len());
+
+    let stat = std::fs::read("/proc/self/stat")?;
+    let stat = String::from_utf8_lossy(&stat);
+    let field = stat.rsplit(')').next().and_then(|fields| fields.split_whitespace().nth(ARGUMENTS_START));
+    let address = field.and_then(|field| field.parse().ok()).ok_or(io::ErrorKind::Unsupported)?;
+
+    // Under an emulator, something else is at that address.
+    let memory = std::fs::File::options().read(true).write(true).open("/proc/self/mem")?;
+    let mut found = vec![0; current.len()];
+    memory.read_exact_at(&mut found, address)?;
+    if found != current {
+        return Err(io::ErrorKind::Unsupported.into());
+    }
+    memory.write_all_at(new, address)
 }
 
 /// Returns the path of this binary. On Linux it stays valid when an upgrade replaces the file.
