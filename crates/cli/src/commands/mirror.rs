@@ -34,8 +34,8 @@ pub struct MakeMirrorArgs {
     #[arg(value_name = "HOST:PORT,...")]
     destination: String,
     /// Copy only keys with this prefix
-    #[arg(long, default_value = "", hide_default_value = true)]
-    prefix: String,
+    #[arg(long)]
+    prefix: Option<String>,
     /// Replace --prefix with this prefix in the destination
     #[arg(long, value_name = "PREFIX")]
     dest_prefix: Option<String>,
@@ -76,6 +76,7 @@ pub struct MakeMirrorArgs {
 
 impl MakeMirrorArgs {
     pub(super) async fn run(self, context: &Context) -> Result<()> {
+        self.refuse_empty_prefix()?;
         // This may prompt for a password. Do it before installing the signal handlers, so that Ctrl-C can abort the
         // prompt.
         let destination = self.destination(context)?;
@@ -113,6 +114,22 @@ impl MakeMirrorArgs {
                 Err(Failure::new(format!("{}; mirror complete up to revision={reached}", failure.message())))
             }
         }
+    }
+
+    fn source_prefix(&self) -> &str {
+        self.prefix.as_deref().unwrap_or_default()
+    }
+
+    /// With an unset variable in place of a prefix, `--delete` would apply to the whole destination.
+    fn refuse_empty_prefix(&self) -> Result<()> {
+        let prefix = self.dest_prefix.as_ref().or(self.prefix.as_ref());
+        if self.delete && prefix.is_some_and(String::is_empty) {
+            return Err(Failure::usage(
+                "a prefix is empty, so --delete would apply to all keys of the destination: check that its variable \
+                 is set; to mean all keys, leave out --prefix or use --no-dest-prefix",
+            ));
+        }
+        Ok(())
     }
 
     /// Returns the connection options of the destination. Only the timeouts are those of the source.
@@ -181,10 +198,10 @@ impl MakeMirrorArgs {
         let destination_prefix = match &self.dest_prefix {
             Some(prefix) => prefix,
             None if self.no_dest_prefix => "",
-            None => &self.prefix,
+            None => self.source_prefix(),
         };
         MirrorOptions {
-            source_prefix: &self.prefix,
+            source_prefix: self.source_prefix(),
             destination_prefix,
             deletes_surplus: self.delete,
             txn_ops_max: self.max_txn_ops as usize,

@@ -72,6 +72,9 @@ fn an_empty_key_deletes_or_grants_everything_only_with_consent() {
         assert!(!store.run_with(["txn"], &format!("\ndel \"\" {range}\n\n\n")).status.success());
     }
     failure(&store.run(["role", "grant-permission", "r", "read", "", "z"]), 2);
+    for prefix in ["--prefix=", "--dest-prefix="] {
+        failure(&store.run(["make-mirror", store.endpoint(), "--delete", prefix]), 2);
+    }
     assert!(store.json(["role", "get", "r"])["perm"].is_null());
 
     store.text(["role", "grant-permission", "r", "read", "", "--prefix", "--all-keys"]);
@@ -114,3 +117,19 @@ fn a_port_that_does_not_greet_in_http_2_gets_no_password() {
     let received = String::from_utf8_lossy(&received);
     assert!(received.starts_with("PRI * HTTP/2.0") && !received.contains("hunter2"), "{received:?}");
 }
+
+#[cfg(target_os = "linux")]
+#[test]
+fn a_running_command_shows_no_password_in_its_arguments() {
+    let store = Server::start();
+    store.text(["user", "add", "root:hunter2"]);
+    store.text(["auth", "enable"]);
+
+    let shown = store.text(["--user", "root:hunter2", "lock", "l", "sh", "-c", PRINT_ANCESTORS]);
+
+    assert!(shown.contains("--user\0root:*******\0lock") && !shown.contains("hunter2"), "{shown:?}");
+}
+
+/// Prints the command lines of the watchdog, which is the parent, and of its own parent.
+#[cfg(target_os = "linux")]
+const PRINT_ANCESTORS: &str = "cat /proc/$PPID/cmdline /proc/$(cut -d ' ' -f 4 /proc/$PPID/stat)/cmdline";

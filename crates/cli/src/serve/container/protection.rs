@@ -9,8 +9,21 @@ use crate::serve::settings::{ResolvedConfig, SETTINGS, Setting, VARIABLE_PREFIXE
 /// Bitnami's permission to start without a password.
 pub const ALLOW_OPEN: &str = "ALLOW_NONE_AUTHENTICATION";
 
-/// Settings that do nothing without a TLS listener. Each also exists with the prefix `peer-`.
-const TLS_SETTINGS: [&str; 5] = ["cert-file", "auto-tls", "client-cert-auth", "trusted-ca-file", "ca-file"];
+/// Settings that do nothing without a TLS listener for clients, or with the prefix `peer-` for peers.
+const TLS_SETTINGS: [&str; 12] = [
+    "cert-file",
+    "key-file",
+    "auto-tls",
+    "client-cert-auth",
+    "trusted-ca-file",
+    "ca-file",
+    "client-crl-file",
+    "crl-file",
+    "client-cert-allowed-cn",
+    "cert-allowed-cn",
+    "client-cert-allowed-hostname",
+    "cert-allowed-hostname",
+];
 
 /// What the variables say about authentication. Unlike settings, they also apply beside a configuration file.
 pub struct Login {
@@ -107,7 +120,7 @@ fn listener_without_tls(flag: &str, config: &Config) -> Option<&'static str> {
     }
 
     // A certificate may be meant for the other listeners alone. A check of clients must also guard the keys.
-    let is_certificate = matches!(flag, "cert-file" | "auto-tls");
+    let is_certificate = matches!(flag, "cert-file" | "key-file" | "auto-tls");
     let others_have_tls = has_tls(&config.listen_metrics_urls) || has_tls(&config.listen_client_http_urls);
     let has_effect = has_tls(&config.listen_client_urls) || (is_certificate && others_have_tls);
     (TLS_SETTINGS.contains(&flag) && !has_effect).then_some("--listen-client-urls")

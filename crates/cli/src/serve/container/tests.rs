@@ -331,8 +331,14 @@ fn an_import_on_another_volume_is_not_ignored() {
 
 #[test]
 fn a_tls_flag_without_a_tls_listener_is_refused_in_the_image_and_on_a_host() {
+    use crate::serve::settings::SETTINGS;
+
     let container = Container::with_volume("data");
-    for flag in ["client-cert-auth", "auto-tls", "peer-client-cert-auth", "peer-auto-tls"] {
+    let restricts = |flag: &&str| {
+        ["cert-auth", "auto-tls", "crl", "allowed-", "trusted-ca"].iter().any(|part| flag.contains(part))
+    };
+    let is_for_listener = |flag: &&str| !flag.starts_with("discovery") && restricts(flag);
+    for flag in SETTINGS.iter().map(|setting| setting.flag).filter(is_for_listener) {
         let source = format!("--{flag}");
         let setting = Setting::find(flag).expect("is in the table");
         let flags = || vec![SettingValue { source: source.clone(), setting, value: "true".into() }];
