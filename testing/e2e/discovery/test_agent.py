@@ -502,12 +502,12 @@ def test_dev_prints_only_its_greeting_from_the_first_start_to_the_end(stage):
 
 
 def test_dev_names_the_process_that_has_its_port(stage):
-    dev = stage.member([FOLKMOOT, "dev"], endpoint=stage.store.endpoint, peer=stage.store.peer)
+    dev = stage.member([FOLKMOOT, "dev"], endpoint=stage.store.endpoint, data_dir=stage.store.data_dir)
     assert dev.launch(*stage.listen_flags).wait() == 1
 
     error, advice = dev.latest_log().splitlines()
     assert f"in use by folkmoot (pid {stage.store.process.pid})" in error
 
     flags = advice.removeprefix("To run beside it, add: ").split()
-    stage.start("beside", FOLKMOOT, "dev", *flags, *stage.listen_flags)
+    stage.start("beside", FOLKMOOT, "dev", "--data-dir", stage.store.data_dir, *flags, *stage.listen_flags)
     until(lambda: "Ctrl-C" in stage.log("beside"))

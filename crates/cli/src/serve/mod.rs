@@ -8,7 +8,6 @@ use std::env;
 use std::ffi::OsString;
 use std::fs;
 use std::io::{self, Write as _};
-use std::net::{Ipv4Addr, TcpListener};
 use std::path::{Path, PathBuf};
 
 use clap::{ArgMatches, Args, Command, FromArgMatches};
@@ -23,6 +22,7 @@ use crate::os;
 
 mod container;
 mod discovery;
+mod free_ports;
 mod line;
 mod settings;
 
@@ -204,8 +204,9 @@ fn serve(mut config: Config, companion: Option<Companion>) -> Result<()> {
     // Print the greeting only with console logging: plain text would break JSON log parsers.
     let greeting_config = (config.log_format == LogFormat::Console).then(|| config.clone());
     let data_dir = config.data_dir.clone();
-    // A directory that the user has chosen may hold other files too.
-    let hides_from_git = data_dir == conventions().default_data_dir(&config.name);
+    // A directory that the user has made may hold other files too.
+    let is_default_dir = data_dir == conventions().default_data_dir(&config.name);
+    let hides_from_git = is_default_dir || (is_for_development && !data_dir.exists());
     let on_ready = |server: &Server| {
         let url = &server.client_urls()[0];
         if hides_from_git {
@@ -217,7 +218,11 @@ fn serve(mut config: Config, companion: Option<Companion>) -> Result<()> {
         let of_companion = match &companion {
             None => String::new(),
             Some(Ok(running)) => running.greeting.clone(),
-            Some(Err(failure)) => format!("The agent did not start: {}\n\n", failure.message()),
+            Some(Err(failure)) => format!(
+                "The agent did not start: {}{}\n\n",
+                failure.message(),
+                advise(free_ports::for_agent())
+            ),
         };
         if let Some(config) = greeting_config {
             print_greeting(url, &config, &of_companion);
@@ -229,9 +234,9 @@ fn serve(mut config: Config, companion: Option<Companion>) -> Result<()> {
 
     let config = Config { release_memory: folkmoot_allocator::release_memory, ..config };
     folkmoot_server::run(config, on_ready).map_err(|error| {
-        let flags = if is_for_development && is_port_taken(&error) { flags_for_free_ports() } else { None };
-        let advice = flags.map(|flags| format!("\nTo run beside it, add: {flags}")).unwrap_or_default();
-        Failure::new(format!("{error}{advice}"))
+        let can_move = is_for_development && is_port_taken(&error);
+        let flags = can_move.then(|| free_ports::for_member(&data_dir)).flatten();
+        Failure::new(format!("{error}{}", advise(flags)))
     })
 }
 
@@ -254,14 +259,8 @@ fn is_port_taken(error: &RunError) -> bool {
     )
 }
 
-/// Returns the flags that move a member to two free ports. Whatever has one of the default ports usually has both.
-fn flags_for_free_ports() -> Option<String> {
-    const CLIENT_PORTS: [u16; 5] = [2479, 2579, 2679, 2779, 2879];
-
-    let is_free = |port: u16| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok();
-    let client = CLIENT_PORTS.into_iter().find(|port| is_free(*port) && is_free(port + 1))?;
-    let [client, peer] = [client, client + 1].map(|port| format!("http://127.0.0.1:{port}"));
-    Some(format!("--listen-client-urls {client} --advertise-client-urls {client} --listen-peer-urls {peer}"))
+fn advise(flags: Option<String>) -> String {
+    flags.map(|flags| format!("\nTo run beside it, add: {flags}")).unwrap_or_default()
 }
 
 fn apply_etcd_defaults(config: &mut Config) {
