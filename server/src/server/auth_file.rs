@@ -142,12 +142,26 @@ impl AuthFile {
         if declared != earlier {
             declared.write(dir);
         }
+        self.report_undeclared(node);
 
         if !node.authenticator().is_enabled() {
             propose(node, Kind::AuthEnable, pb::AuthEnableRequest {}).await?;
             tracing::info!("enabled authentication before accepting clients");
         }
         Ok(())
+    }
+
+    /// Warns of users from another version of the file, as after a restore. Deleting them could undo a newer file.
+    fn report_undeclared(&self, node: &NodeHandle) {
+        let state = node.authenticator().load();
+        for name in state.roles().filter_map(|(role, _)| role.strip_prefix(ROLE_PREFIX)) {
+            if state.user(name).is_some() && self.users.iter().all(|user| user.name != name) {
+                tracing::warn!(
+                    user = name,
+                    "a user of another --auth-file still has access: declare it, or run `folkmoot user delete`"
+                );
+            }
+        }
     }
 }
 
@@ -204,18 +218,20 @@ impl User {
         if matches(&stored).await? {
             return Ok(stored);
         }
-        if let Some(earlier) = earlier
-            && matches(earlier).await?
-        {
-            return Ok(earlier.clone());
-        }
+        let is_changed = match earlier {
+            Some(earlier) => !matches(earlier).await?,
+            None => false,
+        };
+        let hash = match earlier {
+            Some(earlier) if !is_changed => earlier.clone(),
+            _ => passwords.hash(self.password.clone()).await?,
+        };
 
-        let hash = passwords.hash(self.password.clone()).await?;
         // A user without a password logs in by certificate, and the store keeps it that way.
-        if earlier.is_none() || state.user(&name).is_some_and(|user| user.no_password) {
+        if !is_changed || state.user(&name).is_some_and(|user| user.no_password) {
             tracing::warn!(
                 user = name,
-                "the user already exists, and keeps a password that differs from the declared one: set it with \
+                "the user keeps a password that differs from the declared one: declare a new one and restart, or run \
                  `folkmoot user passwd`"
             );
             return Ok(hash);
@@ -268,12 +284,13 @@ impl User {
 /// Deletes a user that the file no longer has, with its role, unless another member has done so.
 async fn delete_user(node: &NodeHandle, name: &str) -> Result<(), CallError> {
     let state = node.authenticator().load();
-    if state.user(name).is_some() {
+    let role = format!("{ROLE_PREFIX}{name}");
+    // Without the role, it is a new user of that name.
+    if state.user(name).is_some_and(|user| user.has_role(&role)) {
         tracing::info!(user = name, "the user was removed from --auth-file, deleting it");
         propose(node, Kind::UserDelete, pb::AuthUserDeleteRequest { name: name.to_owned() }).await?;
     }
 
-    let role = format!("{ROLE_PREFIX}{name}");
     if state.roles().any(|(name, _)| **name == *role) {
         propose(node, Kind::RoleDelete, pb::AuthRoleDeleteRequest { role }).await?;
     }

@@ -1,7 +1,7 @@
 //! What `--auth-file` or `ETCD_ROOT_PASSWORD` declared at this member's last start.
 //!
 //! The cluster alone can't tell a new declaration from a password that `user passwd` has changed since. Each member has
-//! its own record, so one that restarts with its old file doesn't undo what another has applied.
+//! its own record, so one that restarts with its old file doesn't undo the passwords that another has set.
 
 use std::collections::BTreeMap;
 

@@ -79,9 +79,10 @@ def test_a_changed_declaration_takes_effect_and_an_unchanged_one_undoes_nothing(
     assert "auth-file:agent" not in second.run("--user=root:new", "role", "list")
 
     token = second.call("auth/authenticate", name="root", password="new")["token"]
-    assert restart(third, {"root": USER}, "new") == ["root:new", "kim:own"]
+    second.run("--user=root:new", "user", "add", "agent:old")
+    assert restart(third, {"root": USER}, "new") == ["root:new", "agent:old", "kim:own"]
     second.call("auth/user/changepw", token, name="root", password="manual")
-    assert restart(first, {"root": USER}, "new") == ["root:manual", "kim:own"]
+    assert restart(first, {"root": USER}, "new") == ["root:manual", "agent:old", "kim:own"]
 
 
 def test_a_directory_of_an_earlier_build_keeps_its_users_until_the_next_change(site):
@@ -92,7 +93,9 @@ def test_a_directory_of_an_earlier_build_keeps_its_users_until_the_next_change(s
     (member.data_dir / "member/declared-users").unlink()
 
     assert logins(member.launch(*flags(site, {"root": USER}, "b")), *everyone) == ["root:a", "agent:a"]
-    assert "keeps a password that differs" in member.latest_log()
+    member.stop()
+    assert logins(member.launch(*flags(site, {"root": USER}, "b")), *everyone) == ["root:a", "agent:a"]
+    assert "keeps a password that differs" in member.latest_log() and "still has access" in member.latest_log()
     member.stop()
     member.launch("--bcrypt-cost=4", env={"ETCD_ROOT_PASSWORD": "c"})
     assert logins(member, *everyone) == ["root:c", "agent:a"]
