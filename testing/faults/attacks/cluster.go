@@ -87,7 +87,7 @@ func (s *stage) connectTo(ctx context.Context, member int, user string) *clientv
 type userPermissions map[string][]string
 
 func mayWrite(prefix string) []string {
-	return []string{"grant-permission", "readwrite", prefix, "--prefix"}
+	return []string{"grant-permission", "readwrite", prefix, "--prefix", "--all-keys"}
 }
 
 // addUsers enables authentication with these users, root and the neighbour. Each has a role of its own name.

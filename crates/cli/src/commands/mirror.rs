@@ -122,10 +122,9 @@ impl MakeMirrorArgs {
 
     /// With an unset variable in place of a prefix, `--delete` would apply to the whole destination.
     fn refuse_empty_prefix(&self) -> Result<()> {
-        let prefix = self.dest_prefix.as_ref().or(self.prefix.as_ref());
-        if self.delete && prefix.is_some_and(String::is_empty) {
+        if self.delete && self.prefix.iter().chain(&self.dest_prefix).any(String::is_empty) {
             return Err(Failure::usage(
-                "a prefix is empty, so --delete would apply to all keys of the destination: check that its variable \
+                "a prefix is empty, which selects all keys, and --delete is set: check that its variable \
                  is set; to mean all keys, leave out --prefix or use --no-dest-prefix",
             ));
         }
