@@ -23,7 +23,7 @@ VERSION := $(shell sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml)
 HOST = $(shell PATH='$(PATH)' rustc --print host-tuple 2>/dev/null)
 TARGET := $(or $(CARGO_TARGET_DIR),target)
 # make splits a path at each space, so a rule could delete a folder outside the clone.
-ifneq ($(words $(CURDIR) $(TARGET)),2)
+ifneq ($(words x$(CURDIR)x x$(TARGET)x),2)
 $(error the path of the clone or of CARGO_TARGET_DIR has a space, which make can't handle: move it)
 endif
 PIP_INSTALL := pip install --quiet --disable-pip-version-check
