@@ -15,6 +15,8 @@ use tokio::time::Sleep;
 const CLIENT_TEXT_BYTES: usize = 24;
 const FRAME_HEADER_BYTES: usize = 9;
 const SETTINGS: u8 = 4;
+/// A member that waits for its data begins with this frame instead, so that its clients try another one.
+const GOAWAY: u8 = 7;
 /// Longest wait for the greeting. Without a limit, a connection that nobody uses any more could never finish closing.
 const WAIT_MAX: Duration = Duration::from_secs(20);
 
@@ -47,7 +49,7 @@ impl Waiting {
 
     fn has_greeting(&self) -> bool {
         // The length is followed by the type, the flags and the stream.
-        matches!(self.received[..], [_, _, _, SETTINGS, 0, 0, 0, 0, 0])
+        matches!(self.received[..], [_, _, _, SETTINGS | GOAWAY, 0, 0, 0, 0, 0])
     }
 }
 
@@ -74,7 +76,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Greeted<S> {
                 writer.wake();
             }
             self.waiting = None;
-        } else if new.is_empty() || waiting.received.len() == FRAME_HEADER_BYTES {
+        } else if waiting.received.len() == FRAME_HEADER_BYTES {
             let text =
                 "the endpoint does not answer in plain HTTP/2: check the port, or use https:// if it has TLS";
             return Poll::Ready(Err(io::Error::new(io::ErrorKind::ConnectionAborted, text)));
@@ -156,7 +158,9 @@ mod tests {
         let others: [&[u8]; 5] = [b"", tls_alert, b"HTTP/1.1 400 Bad Request", settings_ack, &GREETING[..8]];
 
         for capacity in 1..=64 {
-            assert_eq!(received_by_server(GREETING, capacity).await, [PREFACE, b"secret"].concat());
+            for answer in [GREETING, b"\0\0\x08\x07\0\0\0\0\0"] {
+                assert_eq!(received_by_server(answer, capacity).await, [PREFACE, b"secret"].concat());
+            }
             for answer in others {
                 assert_eq!(received_by_server(answer, capacity).await, PREFACE, "{answer:?} {capacity}");
             }
