@@ -59,9 +59,11 @@ expect "equal hashes" "1" "$(hashes)"
 old=$(leader)
 for other in a b c; do [ "$other" = "$old" ] || break; done
 # etcdctl finds the leader among its endpoints.
-expect_match "move-leader" "Leadership transferred from $(id_of "$old") to $(id_of "$other")" "$(etcdctl move-leader "$(id_of "$other")" 2>&1)"
+# etcdctl 3.4.13 reports a conflict if this command gets its endpoints from the variable.
+move_leader() { env -u ETCDCTL_ENDPOINTS etcdctl --endpoints "$1" move-leader "$2" 2>&1; }
+expect_match "move-leader" "Leadership transferred from $(id_of "$old") to $(id_of "$other")" "$(move_leader "$ETCDCTL_ENDPOINTS" "$(id_of "$other")")"
 expect "the new leader" "$other" "$(leader)"
-expect_match "move-leader without the leader among the endpoints" "no leader endpoint" "$(ETCDCTL_ENDPOINTS=$(endpoints "$old") etcdctl move-leader "$(id_of "$old")" 2>&1)"
+expect_match "move-leader without the leader among the endpoints" "no leader endpoint" "$(move_leader "$(endpoints "$old")" "$(id_of "$old")")"
 
 # A lock must survive the loss of the leader, while a second client waits for it.
 now=$(leader)
