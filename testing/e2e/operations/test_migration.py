@@ -21,6 +21,8 @@ from harness import FOLKMOOT, ROOT, b64, until
 QUICK = ["--heartbeat-interval=10", "--election-timeout=100", "--bcrypt-cost=4"]
 START = int(os.environ.get("PROPTEST_RNG_SEED", 1))
 VERSIONS = ["old", "newest"]
+# At every start, etcd 3.4.13 loses the leases with a negative id or with the largest one.
+LEASE_IDS = {"old": [7, 1, 2**63 - 2], "newest": [-7, 1, 2**63 - 1]}
 both = pytest.mark.parametrize("version", VERSIONS)
 
 
@@ -56,13 +58,13 @@ def imported(site, source, *flags):
     return member.start(*QUICK)
 
 
-def churn(member, chance, steps):
+def churn(member, chance, steps, lease_ids=LEASE_IDS["newest"]):
     """Makes random changes, and ends with a live key: without one, etcd's hash depends on its own compaction."""
     key = lambda: b64(
         bytes(chance.choices(b"a\0\xff", k=chance.randint(1, 3))) * (13_000 if chance.random() < 0.02 else 1)
     )
     size = lambda: chance.choices([0, 10, 3000, 1_400_000], [10, 60, 30, 0.5])[0]
-    lease = lambda: chance.choice([-7, 1, 2**63 - 1])
+    lease = lambda: chance.choice(lease_ids)
     put = lambda: {"key": key(), "value": b64(chance.randbytes(size())), "lease": chance.choice([0, 0, lease()])}
     delete = lambda: {"key": key(), "range_end": chance.choice(["", "", key()])}
     operation = lambda: {"request_put": put()} if chance.random() < 0.7 else {"request_delete_range": delete()}
@@ -119,7 +121,7 @@ def test_a_random_history_moves_in_and_out(site, seed):
     chance, source, target, has_auth = random.Random(seed), VERSIONS[seed % 2], VERSIONS[seed // 2 % 2], seed % 3 < 2
     login = ["--user=root:root-pw"] if has_auth else []
     etcd = start_etcd(site, source)
-    churn(etcd, chance, chance.randint(5, 120))
+    churn(etcd, chance, chance.randint(5, 120), LEASE_IDS[target])
     if has_auth:
         enable_auth(etcd)
     wanted = state(etcd, has_auth)
@@ -130,7 +132,8 @@ def test_a_random_history_moves_in_and_out(site, seed):
     # Both copies must also behave alike afterwards.
     for store in (member, back):
         store.run("auth", "disable", *login)
-        store.call("kv/compaction", revision=churn(store, random.Random(-seed), 20), physical=True)
+        revision = churn(store, random.Random(-seed), 20, LEASE_IDS[target])
+        store.call("kv/compaction", revision=revision, physical=True)
         store.put("last", "y")
     back.call("maintenance/defragment")
     back.stop()

@@ -76,8 +76,10 @@ def test_logins_locks_and_watches_move_in_and_back(site, resident, version, ours
     site.run("import", "--from", etcd.endpoint, "--follow", "--fence", *member.identity(), LOGIN)
     etcd.kill()
     check_clients(member.start(TOKENS[ours]), "in")
-    # Folkmoot's tokens outlast this change. To etcd, a JWT then has an old revision.
-    member.run("role", "add", "later", LOGIN)
+    # Folkmoot's tokens outlast this change. To etcd, a JWT then has an old revision. etcd 3.4.13 reports that to a
+    # watch as a missing permission, so no client would log in again.
+    if (version, ours, theirs) != ("old", "jwt", "jwt"):
+        member.run("role", "add", "later", LOGIN)
 
     back = successor(member, server, "back")
     site.run("import", "--from", member.endpoint, "--fence", LOGIN)
