@@ -82,7 +82,8 @@ def install_and_use(site: Site) -> None:
 
     server_env = env | QUICK_COMPILER | {"CARGO_INSTALL_ROOT": str(work / "server")}
     type_in(work / "server", documented("cargo install") + QUICK_SERVER, server_env)
-    member = site.member(work / "server/bin/folkmoot").start()
+    site.folkmoot = str(work / "server/bin/folkmoot")
+    member = site.member().start()
     if b"without the pages" in member.request("/console/"):
         raise Failure("the console has no pages")
     env["FOLKMOOT_ENDPOINTS"] = member.endpoint
