@@ -275,7 +275,10 @@ unpack() {
   rm -rf "$folder"
   mkdir -p "$folder" "$apt/lists/partial" "$apt/archives/partial" "$cache/bin"
   run apt-get update "${private[@]}" || true
-  run apt-get install "${private[@]}" -y --download-only --reinstall --no-install-recommends "$1" >/dev/null
+  # Redis's server is a link to a program of its tools, which the system may already have.
+  local packages=("$1")
+  if [ "$1" = redis-server ]; then packages+=(redis-tools); fi
+  run apt-get install "${private[@]}" -y --download-only --reinstall --no-install-recommends "${packages[@]}" >/dev/null
 
   local file
   for file in "$apt"/archives/*.deb; do dpkg-deb --extract "$file" "$folder"; done
