@@ -19,6 +19,8 @@ TARGET = ROOT / (os.environ.get("CARGO_TARGET_DIR") or "target")
 OURS = re.compile(r"FOLKMOOT.*|ETCD.*|MAKE.*|MFLAGS|RUSTC_WRAPPER|CARGO_TARGET_DIR")
 QUICK_BUILDS = {
     "CARGO_TARGET_DIR": str(TARGET / "git-installs"),
+    # Unlike the profile's variable, this also overrides the levels of single packages.
+    "RUSTFLAGS": "-C opt-level=0",
     "CARGO_PROFILE_RELEASE_OPT_LEVEL": "0",
     "CARGO_PROFILE_RELEASE_LTO": "off",
     "CARGO_PROFILE_RELEASE_DEBUG": "false",
