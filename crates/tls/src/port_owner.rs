@@ -28,7 +28,8 @@ pub fn describe(address: SocketAddr, kind: Type) -> Option<String> {
 }
 
 fn overlaps(one: SocketAddr, other: SocketAddr) -> bool {
-    let (one_ip, other_ip) = (one.ip().to_canonical(), other.ip().to_canonical());
+    let one_ip = one.ip().to_canonical();
+    let other_ip = other.ip().to_canonical();
     one.port() == other.port() && (one_ip == other_ip || one_ip.is_unspecified() || other_ip.is_unspecified())
 }
 

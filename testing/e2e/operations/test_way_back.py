@@ -2,7 +2,6 @@
 
 import os
 import re
-import shutil
 import subprocess
 
 import pytest
@@ -15,8 +14,6 @@ TOKENS = {"simple": "--auth-token=simple", "jwt": "--auth-token=jwt,sign-method=
 
 @pytest.fixture(scope="module")
 def resident(tmp_path_factory):
-    if not shutil.which("go"):
-        pytest.skip("needs Go")
     program = tmp_path_factory.mktemp("go") / "resident"
     command = ["go", "build", "-C", ROOT / "testing/compat", "-trimpath", "-o", program, "./resident"]
     subprocess.check_call(command, env=os.environ | {"CGO_ENABLED": "0"})
