@@ -1,6 +1,6 @@
 //! A variable that asks for protection takes effect, or the start is refused. Errors never repeat its value.
 
-use folkmoot_server::config::{Config, Password, Secret};
+use folkmoot_server::config::{Config, Password, Secret, ServiceUrl};
 
 use super::names::{self, Protection};
 use super::{Variables, has_prefix, is_yes};
@@ -94,7 +94,7 @@ pub fn check_settings(variables: &Variables, chosen: &ResolvedConfig) -> Result<
     Ok(())
 }
 
-/// Fails if a flag or a configuration file has a TLS setting without a TLS listener.
+/// Fails if a TLS setting has no TLS listener, or another listener bypasses the check of certificates.
 pub fn check_listeners(chosen: &ResolvedConfig) -> Result<(), String> {
     for setting in SETTINGS {
         let Some(urls_flag) = listener_without_tls(setting.flag, &chosen.config) else { continue };
@@ -107,7 +107,31 @@ pub fn check_listeners(chosen: &ResolvedConfig) -> Result<(), String> {
             "--{flag} has no effect without TLS: use https in {urls_flag}, or remove the setting"
         ));
     }
+
+    let config = &chosen.config;
+    let guarded = [
+        ("client-cert-auth", "--listen-client-urls", &config.listen_client_urls),
+        ("client-cert-auth", "--listen-client-http-urls", &config.listen_client_http_urls),
+        ("peer-client-cert-auth", "--listen-peer-urls", &config.listen_peer_urls),
+    ];
+    for (flag, urls_flag, urls) in guarded {
+        if chosen.value(flag).is_some_and(is_yes)
+            && let Some(url) = urls.iter().find(|url| is_open_by_mistake(url, urls))
+        {
+            return Err(format!(
+                "--{flag} does not guard a listener without TLS: use https in {urls_flag}, or listen on 127.0.0.1; \
+                 url={url}"
+            ));
+        }
+    }
     Ok(())
+}
+
+/// Returns whether other machines reach `url` without TLS. A port that has both schemes is changing to TLS on purpose.
+fn is_open_by_mistake(url: &str, all: &[String]) -> bool {
+    let Some(address) = url.strip_prefix("http://") else { return false };
+    let ip = ServiceUrl::parse(url).ok().and_then(|url| url.bind_ip());
+    ip.is_some_and(|ip| !ip.is_loopback()) && !all.contains(&format!("https://{address}"))
 }
 
 /// If `flag` needs a TLS listener and has none, returns the flag of the listeners.

@@ -351,3 +351,28 @@ fn a_tls_flag_without_a_tls_listener_is_refused_in_the_image_and_on_a_host() {
         assert_eq!(on_host.expect_err(flag), reason);
     }
 }
+
+#[test]
+fn a_plain_listener_does_not_bypass_the_check_of_certificates() {
+    for (auth, listen) in
+        [("client-cert-auth", "listen-client-urls"), ("peer-client-cert-auth", "listen-peer-urls")]
+    {
+        for (plain, is_refused) in [
+            ("http://0.0.0.0:2", true),
+            ("http://10.0.0.1:2", true),
+            ("http://10.0.0.1:1", false),
+            ("http://127.0.0.1:2", false),
+            ("http://localhost:2", false),
+        ] {
+            let flag = |name: &str, value: &str| SettingValue {
+                source: format!("--{name}"),
+                setting: Setting::find(name).expect("is in the table"),
+                value: value.into(),
+            };
+            let flags = vec![flag(auth, "true"), flag(listen, &format!("https://10.0.0.1:1,{plain}"))];
+
+            let reason = resolve(flags, []).err().unwrap_or_default();
+            assert_eq!(reason.contains("does not guard"), is_refused, "{auth} {plain}: {reason}");
+        }
+    }
+}
