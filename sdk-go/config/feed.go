@@ -57,9 +57,19 @@ type feed struct {
 	// While the receiver is busy, changes gather in the views.
 	updates chan update
 	// views has one element for each namespace, or none.
-	views    []*store.View
-	backoff  store.Backoff
-	retryLog store.RetryLog
+	views     []*store.View
+	sightings sightings
+	backoff   store.Backoff
+	retryLog  store.RetryLog
+}
+
+// remember records the items that the program has from the cache.
+func (f *feed) remember(entry *cached) {
+	for namespace, items := range entry.layers {
+		if len(items) > 0 {
+			f.sightings[namespace] = position{entry.clusterID, f.store.Epoch(), entry.revision}
+		}
+	}
 }
 
 // connect reads all namespaces. One that is too large is an invalid configuration.
@@ -130,7 +140,7 @@ func (f *feed) follow(ctx context.Context) error {
 		if err := f.connect(ctx); err != nil {
 			return err
 		}
-		f.send(ctx, update{received: f.read()})
+		f.send(ctx, f.update())
 	}
 
 	for {
@@ -149,7 +159,7 @@ func (f *feed) follow(ctx context.Context) error {
 			}
 			f.backoff.Reset()
 			f.retryLog.Succeeded()
-			f.send(ctx, update{received: f.read(), isStale: slices.ContainsFunc(f.views, (*store.View).IsStale)})
+			f.send(ctx, f.update())
 		}
 	}
 }
@@ -197,12 +207,31 @@ func (f *feed) nextEvent(ctx context.Context, timeout <-chan time.Time) (*store.
 	return nil, store.ContextError(ctx)
 }
 
-func (f *feed) read() *received {
+// update returns the current content, unless the program has to keep its own.
+func (f *feed) update() update {
+	all, err := f.read()
+	if err != nil {
+		f.warn("keeping the last configuration", "error", err)
+		return update{isStale: true}
+	}
+	return update{received: all, isStale: slices.ContainsFunc(f.views, (*store.View).IsStale)}
+}
+
+// read fails with ClusterReset while the store is another one, and lacks a namespace.
+func (f *feed) read() (*received, error) {
+	var missing error
 	all := &received{content: content{layers: layers{}}}
 	var writes []any
 	for index, view := range f.views {
 		namespace := f.namespaces[index]
 		layer, items := readLayer(namespace, view, f.identity)
+		exists := len(items) > 0 || layer.headRevision > 0
+		if f.sightings.isMissing(namespace, exists, position{f.store.ClusterID(), view.Epoch(), view.Revision()}) {
+			missing = store.Errorf(store.ClusterReset,
+				"the store was replaced and lacks the configuration: restore its data, or publish again namespace=%q",
+				namespace)
+		}
+
 		all.layers[namespace] = items
 		all.mayHaveSecrets = all.mayHaveSecrets || mayHaveSecrets(namespace, view)
 		all.releases = append(all.releases, layer.release)
@@ -212,9 +241,12 @@ func (f *feed) read() *received {
 			all.statuses = append(all.statuses, layer)
 		}
 	}
+	if missing != nil {
+		return nil, missing
+	}
 	all.revision = slices.Max(all.revisions)
 	all.version = digest(encode(writes))
-	return all
+	return all, nil
 }
 
 // readLayer returns the release that a reader receives, and its items.

@@ -32,7 +32,14 @@ func (l *loader[T]) start(ctx context.Context, feed *feed, reporter *reporter) (
 	defer context.AfterFunc(l.tasks.ctx, func() { cancel(context.Cause(l.tasks.ctx)) })()
 
 	var chosen beginning[T]
-	newest, err := l.firstRead(ctx, feed)
+	var newest *received
+	err := l.connect(ctx, feed)
+	if entry := l.readCache(); entry != nil {
+		feed.remember(entry)
+	}
+	if err == nil {
+		newest, err = feed.read()
+	}
 	if err == nil {
 		chosen, err = l.chooseFirst(ctx, newest, reporter)
 	} else if ctx.Err() == nil {
@@ -63,22 +70,19 @@ func (s *settings) withCacheFault(err error) error {
 	return &explained
 }
 
-// firstRead waits for the store during the whole initial timeout, which may exceed that of a request.
-func (l *loader[T]) firstRead(ctx context.Context, feed *feed) (*received, error) {
+// connect waits for the store during the whole initial timeout, which may exceed that of a request.
+func (l *loader[T]) connect(ctx context.Context, feed *feed) error {
 	ctx, cancel := context.WithTimeout(ctx, l.initialTimeout)
 	defer cancel()
 
 	var backoff store.Backoff
 	for {
 		err := feed.connect(ctx)
-		if err == nil {
-			return feed.read(), nil
-		}
-		if !store.IsOutage(err) {
-			return nil, err
+		if err == nil || !store.IsOutage(err) {
+			return err
 		}
 		if backoff.Wait(ctx) != nil {
-			return nil, store.Errorf(store.Unavailable, "no response from the store: %s initial_timeout=%s endpoints=%q",
+			return store.Errorf(store.Unavailable, "no response from the store: %s initial_timeout=%s endpoints=%q",
 				messageOf(err), l.initialTimeout, strings.Join(l.store.Endpoints(), ","))
 		}
 	}
@@ -87,7 +91,8 @@ func (l *loader[T]) firstRead(ctx context.Context, feed *feed) (*received, error
 // withoutStore returns the cached configuration, unless the store has refused the client.
 func (l *loader[T]) withoutStore(ctx context.Context, cause error) *candidate[T] {
 	entry := l.readCache()
-	if code := store.CodeOf(cause); entry == nil || code != store.Unavailable && code != store.InvalidConfig {
+	code := store.CodeOf(cause)
+	if entry == nil || code != store.Unavailable && code != store.InvalidConfig && code != store.ClusterReset {
 		return nil
 	}
 	first, _ := l.nextEarlier(ctx, []earlier{{entry.content, DiskCache}})

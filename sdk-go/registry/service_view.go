@@ -12,11 +12,13 @@ import (
 // keptInstance is an expired instance that is still in use.
 type keptInstance struct {
 	*step
-	until time.Time
+	// A record that is created after this revision can take the address.
+	revision int64
+	until    time.Time
 }
 
 // serviceView follows the records of one service, or of all. Its changes show an expired instance as put for as long as
-// it stays in use.
+// it stays in use. Those that are missing from a replaced store count as expired.
 type serviceView struct {
 	registry Registry
 	// service is empty for a whole namespace.
@@ -200,7 +202,15 @@ func (v *serviceView) emptied(change store.ViewEvent) []string {
 
 // decide completes a change with the expired instances that come into use or go out of it.
 func (v *serviceView) decide(change store.ViewEvent) store.ViewEvent {
-	added := v.selectExpired(change)
+	added := map[string]keptInstance{}
+	maps.Copy(added, v.selectExpired(change))
+	if change.IsReset {
+		// The revisions of two stores don't compare.
+		for key, one := range v.kept {
+			v.kept[key] = keptInstance{one.step, 0, one.until}
+		}
+		maps.Copy(added, v.selectMissing(change.Gone))
+	}
 	for _, kv := range v.dropReplaced(v.kept, change.Put) {
 		if v.registered.Get(string(kv.Key)) == nil {
 			change.Gone = append(change.Gone, kv)
@@ -256,7 +266,7 @@ func (v *serviceView) selectExpired(change store.ViewEvent) map[string]keptInsta
 		roomBytes -= serviceBytes
 		logger.Warn("all instances have expired and stay in use, check that they reach the store", "service", service)
 		for _, expiry := range expiries {
-			added[string(expiry.record.Key)] = keptInstance{expiry, v.endings.readAt.Add(v.keep - age)}
+			added[string(expiry.record.Key)] = keptInstance{expiry, expiry.record.ModRevision, v.endings.readAt.Add(v.keep - age)}
 			oldest = min(oldest, expiry.record.ModRevision)
 		}
 	}
@@ -265,6 +275,30 @@ func (v *serviceView) selectExpired(change store.ViewEvent) map[string]keptInsta
 	if len(added) > 0 {
 		isOlder := func(kv *store.KeyValue) bool { return kv.CreateRevision <= oldest }
 		v.dropReplaced(added, slices.DeleteFunc(v.registered.Values(), isOlder))
+	}
+	return added
+}
+
+// selectMissing returns the instances of the services that a replaced store lacks, and logs them.
+func (v *serviceView) selectMissing(gone []*store.KeyValue) map[string]keptInstance {
+	keep := v.registry.store.KeepExpired()
+	added := map[string]keptInstance{}
+	for _, kv := range gone {
+		if instance := v.registry.layout.read(kv); keep > 0 && instance.takesCalls() {
+			last := &step{record: kv, service: instance.Service, address: instance.Addr()}
+			added[string(kv.Key)] = keptInstance{last, 0, time.Now().Add(keep)}
+		}
+	}
+	v.dropReplaced(added, v.registered.Values())
+
+	services := map[string]bool{}
+	for _, one := range added {
+		services[one.service] = true
+	}
+	if names := slices.Sorted(maps.Keys(services)); len(names) > 0 {
+		v.registry.store.Logger().Warn(
+			"the store was replaced and lacks the service, so its last instances stay in use: check the store's data",
+			"service", names[0], "services", len(names))
 	}
 	return added
 }
@@ -287,7 +321,7 @@ func (v *serviceView) dropReplaced(kept map[string]keptInstance, records []*stor
 	}
 
 	for key, one := range kept {
-		if isServing[one.service] || createdByAddress[one.address] > one.record.ModRevision {
+		if isServing[one.service] || createdByAddress[one.address] > one.revision {
 			dropped = append(dropped, one.record)
 			delete(kept, key)
 		}

@@ -132,6 +132,11 @@ impl Client {
         self.state.load().connections.seen.cluster_id()
     }
 
+    /// Returns a number that changes whenever the store turns out to have been replaced or restored.
+    pub(crate) fn store_epoch(&self) -> u64 {
+        self.state.load().connections.seen.epoch()
+    }
+
     /// Closes the client and all its clones: further calls and open watches fail with
     /// [`Closed`](crate::ErrorKind::Closed).
     ///

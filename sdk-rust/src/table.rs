@@ -39,6 +39,8 @@ pub struct Change {
     pub gone: Vec<KeyValue>,
     /// Whether this change is a diff between two snapshots, rather than the events of one revision.
     pub resync: bool,
+    /// Whether the store was replaced or restored between those snapshots.
+    pub is_reset: bool,
     /// Number of records that were invalid, too large or without room.
     pub skipped: u64,
 }
@@ -247,7 +249,7 @@ impl Table {
             }
         }
 
-        Change { revision: self.revision, put, gone, resync: true, skipped }
+        Change { revision: self.revision, put, gone, resync: true, is_reset: false, skipped }
     }
 
     /// Fails if the table would exceed its limit after these events.

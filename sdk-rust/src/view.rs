@@ -53,6 +53,8 @@ pub struct PrefixView {
     client: Client,
     keys: Keys,
     table: Table,
+    /// The [epoch](Client::store_epoch) of the store that the table is from.
+    epoch: u64,
     /// Earliest time of a snapshot that brings evicted records back.
     reread_at: Instant,
     /// End of the pause after a compaction.
@@ -101,6 +103,7 @@ impl PrefixView {
             client: client.clone(),
             keys,
             table: Table::new(selection, 0),
+            epoch: 0,
             reread_at: Instant::now(),
             paused_until: None,
             unsettled: None,
@@ -115,6 +118,12 @@ impl PrefixView {
 
     pub fn revision(&self) -> i64 {
         self.table.revision
+    }
+
+    /// Returns the [epoch](Client::store_epoch) of the store that the keys are from.
+    #[cfg(feature = "config")]
+    pub(crate) fn epoch(&self) -> u64 {
+        self.epoch
     }
 
     /// Returns how many records were invalid, too large or without room. A new snapshot counts them again.
@@ -179,9 +188,10 @@ impl PrefixView {
 
         // Do not await below this point, so that cancellation cannot leave the state half updated.
         self.watcher = Some(watcher);
+        let epoch_before = std::mem::replace(&mut self.epoch, self.client.store_epoch());
         // The longer this snapshot took, the later the next one may bring evicted records back.
         self.reread_at = Instant::now() + REREAD_PAUSE.max(start.elapsed() * REREAD_FACTOR);
-        Ok(self.table.replace(snapshot))
+        Ok(Change { is_reset: self.epoch != epoch_before, ..self.table.replace(snapshot) })
     }
 
     /// Waits for the next event.

@@ -39,6 +39,8 @@ type ViewEvent struct {
 	Gone []*KeyValue
 	// Resync marks the difference between two snapshots.
 	Resync bool
+	// IsReset is set if the store was replaced or restored between those snapshots.
+	IsReset bool
 	// Skipped counts the records that were invalid, too large or without room.
 	Skipped uint64
 }
@@ -52,6 +54,8 @@ type View struct {
 	ready  chan struct{}
 
 	table *table
+	// epoch is that of the store which the table is from.
+	epoch context.Context
 	// watch is nil if the view needs a snapshot.
 	watch atomic.Pointer[Watch]
 	// request is set while the view waits for the store. It receives the step that applies the response.
@@ -101,6 +105,9 @@ func (v *View) Keys() Keys { return v.keys }
 
 // Revision returns the revision of the keys.
 func (v *View) Revision() int64 { return v.table.revision }
+
+// Epoch returns the [Store.Epoch] in which the keys were read, or nil before that.
+func (v *View) Epoch() context.Context { return v.epoch }
 
 // Get returns a key, or nil.
 func (v *View) Get(key string) *KeyValue {
@@ -240,7 +247,9 @@ func (v *View) reread() {
 			if err != nil {
 				return v.readFailed(err)
 			}
-			v.reportChange(content.succeed(v.table))
+			change := content.succeed(v.table)
+			change.IsReset = v.epoch != nil && v.epoch != epoch
+			v.reportChange(change)
 			v.follow(epoch, content, took)
 			return nil
 		}
@@ -262,6 +271,7 @@ func (v *View) readFailed(err error) error {
 // follow continues from a snapshot.
 func (v *View) follow(epoch context.Context, content *table, took time.Duration) {
 	v.table = content
+	v.epoch = epoch
 	v.backoff.Reset()
 	v.retries.Succeeded()
 	v.rereadAt = time.Now().Add(max(RereadPause, took*rereadFactor))

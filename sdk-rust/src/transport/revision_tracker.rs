@@ -162,6 +162,11 @@ impl RevisionTracker {
         }
     }
 
+    /// Returns the number of resets so far.
+    pub fn epoch(&self) -> u64 {
+        *self.epoch.borrow()
+    }
+
     /// Returns a receiver that is notified of resets.
     pub fn epochs(&self) -> watch::Receiver<u64> {
         self.epoch.subscribe()

@@ -1,4 +1,5 @@
 //! The instances that callers use: the registered ones, and the expired ones of a service that has no others.
+//! Those that are missing from a replaced store count as expired.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -7,7 +8,6 @@ use bytes::Bytes;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::endings::{EndingReader, Endings, ROOM_DIVISOR};
-use super::expiry::Step;
 use super::instance::Instance;
 use super::layout::Layout;
 use crate::backoff::Backoff;
@@ -16,15 +16,24 @@ use crate::error::{ErrorKind, Result};
 use crate::kv::KeyValue;
 use crate::outage::RetryLog;
 use crate::runtime;
-use crate::table::Change;
+use crate::table::{Change, ENTRY_BYTES};
 use crate::view::{PrefixView, ViewEvent};
 
 /// An expired instance that is still in use.
 #[derive(Debug)]
 struct Kept {
     service: String,
-    expiry: Step,
+    record: KeyValue,
+    address: String,
+    /// A record that is created after this revision can take the address.
+    revision: i64,
     until: Instant,
+}
+
+impl Kept {
+    fn size_bytes(&self) -> usize {
+        ENTRY_BYTES + self.record.key.len() + self.record.value.len() + self.address.len()
+    }
 }
 
 /// Follows one service, or all. Its changes show an expired instance as put for as long as it stays in use.
@@ -35,6 +44,8 @@ pub struct ServiceView {
     kept: BTreeMap<Bytes, Kept>,
     service: Option<String>,
     reader: EndingReader,
+    /// How long the instances of a replaced store stay in use. That needs no history.
+    keep_replaced: Duration,
     /// The last answer, until the view has caught up with it. A backlog of deletions thus costs one request.
     endings: Endings,
     /// A change of `registered` that waits for the history.
@@ -61,6 +72,7 @@ impl ServiceView {
     pub async fn open(client: &Client, layout: &Layout, service: Option<&str>) -> Result<Self> {
         let mut view = Self::without_expired(client, layout, service).await?;
         view.reader = EndingReader::new(client, layout, service)?;
+        view.keep_replaced = view.reader.keep;
         view.undecided = Some(Change { resync: true, ..Change::default() });
         view.decide().await?;
         Ok(view)
@@ -75,6 +87,7 @@ impl ServiceView {
             kept: BTreeMap::new(),
             service: service.map(str::to_owned),
             reader,
+            keep_replaced: Duration::ZERO,
             endings: Endings::default(),
             undecided: None,
             retry_at: None,
@@ -92,7 +105,7 @@ impl ServiceView {
 
     /// Returns the last records of the expired instances.
     pub fn expired(&self) -> impl Iterator<Item = &KeyValue> {
-        self.kept.values().map(|kept| &kept.expiry.record)
+        self.kept.values().map(|kept| &kept.record)
     }
 
     /// Returns all records.
@@ -105,7 +118,7 @@ impl ServiceView {
         if let Some(kv) = self.registered.get(key) {
             return self.reader.layout.read(kv);
         }
-        let mut instance = self.reader.layout.read(&self.kept.get(key)?.expiry.record)?;
+        let mut instance = self.reader.layout.read(&self.kept.get(key)?.record)?;
         instance.is_expired = true;
         Some(instance)
     }
@@ -190,12 +203,19 @@ impl ServiceView {
 
         // Do not await below this point, so that cancellation cannot lose the change.
         let mut change = self.undecided.take().unwrap_or_default();
+        if change.is_reset {
+            // The revisions of two stores don't compare.
+            self.kept.values_mut().for_each(|kept| kept.revision = 0);
+        }
         let mut dropped = drop_replaced(&mut self.kept, &self.reader.layout, &change.put);
         dropped.retain(|kv| self.registered.get(&kv.key).is_none());
         change.gone.extend(dropped);
 
-        let added = self.select_expired(&emptied, bytes_max);
-        change.put.extend(added.values().map(|kept| kept.expiry.record.clone()));
+        let mut added = self.select_expired(&emptied, bytes_max);
+        if change.is_reset {
+            added.extend(self.select_missing(&change.gone));
+        }
+        change.put.extend(added.values().map(|kept| kept.record.clone()));
         change.gone.retain(|kv| !added.contains_key(&kv.key));
         self.kept.extend(added);
 
@@ -243,7 +263,7 @@ impl ServiceView {
         }
 
         let revision = self.registered.revision();
-        let mut bytes: usize = self.kept.values().map(|kept| kept.expiry.size_bytes()).sum();
+        let mut bytes: usize = self.kept.values().map(Kept::size_bytes).sum();
         for service in services {
             let Some((mut expiries, until)) = self.endings.kept(service, revision, self.reader.keep) else {
                 continue;
@@ -257,13 +277,19 @@ impl ServiceView {
 
             bytes += service_bytes;
             for expiry in expiries {
-                let kept = Kept { service: service.clone(), expiry: expiry.clone(), until };
+                let kept = Kept {
+                    service: service.clone(),
+                    record: expiry.record.clone(),
+                    address: expiry.address.clone(),
+                    revision: expiry.record.mod_revision,
+                    until,
+                };
                 added.insert(expiry.record.key.clone(), kept);
             }
         }
 
         // The history of a service doesn't show that another service has taken an address.
-        if let Some(oldest) = added.values().map(|kept| kept.expiry.record.mod_revision).min() {
+        if let Some(oldest) = added.values().map(|kept| kept.revision).min() {
             let newer = self.registered.values().filter(|kv| kv.create_revision > oldest);
             drop_replaced(&mut added, &self.reader.layout, newer);
         }
@@ -276,6 +302,35 @@ impl ServiceView {
         added
     }
 
+    /// Returns the instances of the services that a replaced store lacks, and logs them.
+    fn select_missing(&self, gone: &[KeyValue]) -> BTreeMap<Bytes, Kept> {
+        let mut added = BTreeMap::new();
+        if self.keep_replaced.is_zero() {
+            return added;
+        }
+
+        let layout = &self.reader.layout;
+        let until = Instant::now() + self.keep_replaced;
+        for record in gone {
+            let Some(instance) = layout.read(record).filter(Instance::takes_calls) else { continue };
+            let address = instance.addr();
+            let kept =
+                Kept { service: instance.service, record: record.clone(), address, revision: 0, until };
+            added.insert(record.key.clone(), kept);
+        }
+        drop_replaced(&mut added, layout, self.registered.values());
+
+        let services = BTreeSet::from_iter(added.values().map(|kept| &kept.service));
+        if let Some(service) = services.first() {
+            tracing::warn!(
+                ?service,
+                services = services.len(),
+                "the store was replaced and lacks the service, so its last instances stay in use: check the store's data"
+            );
+        }
+        added
+    }
+
     fn drop_overdue(&mut self) -> Change {
         let now = Instant::now();
         let mut change = Change { revision: self.registered.revision(), ..Change::default() };
@@ -283,7 +338,7 @@ impl ServiceView {
         self.kept.retain(|_, kept| {
             let is_overdue = kept.until <= now;
             if is_overdue {
-                change.gone.push(kept.expiry.record.clone());
+                change.gone.push(kept.record.clone());
                 services.insert(kept.service.clone());
             }
             !is_overdue
@@ -311,7 +366,7 @@ fn drop_replaced<'a>(
     let mut serving = BTreeSet::new();
     let mut created_by_address = BTreeMap::new();
     for kv in records {
-        dropped.extend(kept.remove(&kv.key).map(|kept| kept.expiry.record));
+        dropped.extend(kept.remove(&kv.key).map(|kept| kept.record));
         let Some(instance) = layout.read(kv) else { continue };
         let created = created_by_address.entry(instance.addr()).or_insert(0);
         *created = kv.create_revision.max(*created);
@@ -320,13 +375,11 @@ fn drop_replaced<'a>(
         }
     }
 
-    kept.retain(|_, Kept { service, expiry, .. }| {
-        let is_address_taken = created_by_address
-            .get(&expiry.address)
-            .is_some_and(|created| *created > expiry.record.mod_revision);
+    kept.retain(|_, Kept { service, record, address, revision, .. }| {
+        let is_address_taken = created_by_address.get(address).is_some_and(|created| created > revision);
         let is_replaced = is_address_taken || serving.contains(service);
         if is_replaced {
-            dropped.push(expiry.record.clone());
+            dropped.push(record.clone());
         }
         !is_replaced
     });

@@ -7,6 +7,7 @@ use futures_util::future::select_all;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::layer::{self, Layer};
+use super::missing::{Position, Sightings};
 use super::status::Statuses;
 use crate::backoff::Backoff;
 use crate::client::Client;
@@ -69,6 +70,7 @@ pub(super) struct Feed {
     debounce: Duration,
     /// One for each namespace, or none.
     views: Vec<PrefixView>,
+    sightings: Sightings,
     backoff: Backoff,
     retry_log: RetryLog,
     /// Time before the next attempt to connect.
@@ -88,14 +90,23 @@ impl Feed {
             identity,
             debounce,
             views: Vec::new(),
+            sightings: Sightings::default(),
             backoff: Backoff::default(),
             retry_log: RetryLog::default(),
             pause: Duration::ZERO,
         }
     }
 
-    /// Starts to follow all namespaces, and returns their content. One that is too large is an `InvalidConfig` error.
-    pub async fn connect(&mut self) -> Result<Received> {
+    /// Records the items that the application has from the cache or from its parent. A `cluster_id` of 0 is unknown.
+    pub fn remember(&mut self, layers: &BTreeMap<String, Items>, cluster_id: u64, revision: i64) {
+        let position = Position { cluster_id, epoch: self.client.store_epoch(), revision };
+        for (namespace, _) in layers.iter().filter(|(_, items)| !items.is_empty()) {
+            self.sightings.record(namespace, position);
+        }
+    }
+
+    /// Starts to follow all namespaces. One that is too large is an `InvalidConfig` error.
+    pub async fn connect(&mut self) -> Result<()> {
         let mut views = Vec::new();
         for namespace in &self.namespaces {
             match layer::open(&self.client, namespace).await {
@@ -106,15 +117,28 @@ impl Feed {
 
         self.views = views;
         self.backoff.reset();
-        Ok(self.received())
+        Ok(())
     }
 
     /// Returns the current content of the views, as this reader receives it.
-    fn received(&self) -> Received {
+    ///
+    /// Fails with `ClusterReset` while the store is another one, and lacks a namespace.
+    pub fn received(&mut self) -> Result<Received> {
         let mut received = Received::default();
+        let mut missing = None;
         let mut writes = Vec::new();
         for (namespace, view) in self.namespaces.iter().zip(&self.views) {
             let Layer { items, status, retries } = layer::read(namespace, view, self.identity.as_ref());
+            let exists = !items.is_empty() || status.as_ref().is_some_and(|status| status.head_revision > 0);
+            let position = Position {
+                cluster_id: self.client.cluster_id(),
+                epoch: view.epoch(),
+                revision: view.revision(),
+            };
+            if self.sightings.is_missing(namespace, exists, position) {
+                missing = Some(namespace);
+            }
+
             writes.push((retries, layer::writes(namespace, view, &items)));
             received.layers.insert(namespace.clone(), items);
             received.releases.push(status.as_ref().map_or(0, |status| status.release));
@@ -124,8 +148,26 @@ impl Feed {
             received.may_have_secrets |= layer::may_have_secrets(namespace, view);
         }
 
+        if let Some(namespace) = missing {
+            let text = format!(
+                "the store was replaced and lacks the configuration: restore its data, or publish again \
+                 namespace={namespace:?}"
+            );
+            return Err(Error::new(ErrorKind::ClusterReset, text));
+        }
         received.version = ledger::digest(&ledger::encode(&writes));
-        received
+        Ok(received)
+    }
+
+    /// Returns the current content, unless the application has to keep its own.
+    fn update(&mut self) -> Update {
+        match self.received() {
+            Ok(received) => Update::Received(received),
+            Err(error) => {
+                tracing::warn!(error = error.as_field(), "keeping the last configuration");
+                Update::Stale
+            }
+        }
     }
 
     /// Waits for the next update. Returns `None` if the client was closed. Dropping the future can lose a change.
@@ -140,7 +182,7 @@ impl Feed {
                 Ok(ViewEvent::Change(_) | ViewEvent::Fresh) => {
                     self.retry_log.succeeded();
                     self.settle().await;
-                    return Some(Update::Received(self.received()));
+                    return Some(self.update());
                 }
                 Err(error) if error.kind() == ErrorKind::Closed => return None,
                 Err(error) => {
@@ -152,7 +194,7 @@ impl Feed {
 
         sleep(std::mem::take(&mut self.pause)).await;
         match self.connect().await {
-            Ok(received) => Some(Update::Received(received)),
+            Ok(()) => Some(self.update()),
             Err(error) if error.kind() == ErrorKind::Closed => None,
             Err(error) if is_too_large(&error) => {
                 self.pause = REREAD_PAUSE + self.backoff.next();

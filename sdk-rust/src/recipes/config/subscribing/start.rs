@@ -47,9 +47,11 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigTask<T> {
     /// Returns the start of a forked child, with the configuration of its parent.
     pub fn resume(&self, loaded: Arc<Loaded<T>>) -> Start<T> {
         let is_routine = loaded.source != Source::Live;
+        let mut feed = self.feed();
+        feed.remember(&loaded.layers, self.client.cluster_id(), loaded.revision);
         let first =
             First { candidate: Candidate::new(loaded, Vec::new()), is_routine, earlier: VecDeque::new() };
-        Start { feed: self.feed(), reporter: Reporter::new(self), received: None, first }
+        Start { feed, reporter: Reporter::new(self), received: None, first }
     }
 
     /// Connects to the store, and finds the first configuration.
@@ -61,6 +63,10 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigTask<T> {
             let text = format!("no response from the store initial_timeout={initial_timeout:?}");
             Err(Error::new(ErrorKind::Unavailable, text).at(&endpoints))
         });
+        if let Some(cached) = self.cached() {
+            feed.remember(&cached.layers, cached.cluster_id, cached.revision);
+        }
+        let connected = connected.and_then(|()| feed.received());
 
         let first = match &connected {
             Ok(newest) => Box::pin(self.choose(newest, reporter.as_mut(), initial_timeout)).await?,
