@@ -76,6 +76,7 @@ pub enum Check {
     ScrubOverdue,
     Repaired,
     Unchecked,
+    InitialCluster,
     ShortLivedToken,
     Unfinalized,
     Fragmentation,
@@ -122,6 +123,7 @@ impl Check {
             Self::ScrubOverdue => "scrub-overdue",
             Self::Repaired => "repaired",
             Self::Unchecked => "unchecked",
+            Self::InitialCluster => "initial-cluster",
             Self::ShortLivedToken => "short-lived-token",
             Self::Unfinalized => "unfinalized",
             Self::Fragmentation => "fragmentation",
@@ -163,6 +165,8 @@ impl Check {
             Self::Fragmentation | Self::History => Verdict::Sound,
             // An operator may keep the way back open for days.
             Self::Unfinalized => Verdict::Sound,
+            // The member stops as soon as another one reaches it, and kubeadm sets up every cluster this way.
+            Self::InitialCluster => Verdict::Sound,
             // It was created to expire soon.
             Self::ShortLivedToken => Verdict::Sound,
             _ => Verdict::Degraded,

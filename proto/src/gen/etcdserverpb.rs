@@ -1335,6 +1335,9 @@ pub struct Diagnostics {
     /// The problems of the whole cluster, the most urgent first.
     #[prost(message, repeated, tag = "34")]
     pub problems: ::prost::alloc::vec::Vec<ClusterProblem>,
+    /// Whether its settings would let it create a cluster of its own if it lost its data.
+    #[prost(bool, tag = "35")]
+    pub bootstraps_alone: bool,
 }
 /// A problem that the members have found in their cluster. Only in Folkmoot.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -10,6 +10,7 @@ use folkmoot_storage::DiskSpace;
 use folkmoot_tls::{Expiry, TlsState};
 
 use super::shared_settings::shared_settings;
+use crate::config::{ClusterState, Settings};
 use crate::member::{LeaseLimit, NodeHandle};
 use crate::upkeep::{fullest_disk, state_memory_percent};
 
@@ -56,7 +57,15 @@ pub fn diagnostics(node: &NodeHandle) -> Diagnostics {
         lowered_quota_bytes: lowered_quota_bytes(node),
         settings: shared_settings(node),
         problems: node.peers().statuses().problems(node.status().leader()),
+        bootstraps_alone: bootstraps_alone(node.settings()),
     }
+}
+
+/// Returns whether an empty member would have neither another member nor backups to ask.
+fn bootstraps_alone(settings: &Settings) -> bool {
+    settings.cluster_state != ClusterState::Existing
+        && settings.config.backups.to.is_empty()
+        && settings.initial_cluster().is_ok_and(|cluster| cluster.members.len() == 1)
 }
 
 fn snapshot_transfer(progress: SnapshotProgress) -> SnapshotTransfer {

@@ -405,6 +405,21 @@ impl History {
         })
     }
 
+    /// Returns whether the initial members are more than half of its recorded ones. The others may still run otherwise.
+    pub(crate) fn shares_majority(&self, initial: &InitialCluster) -> bool {
+        let Some(Cluster { members, .. }) = &self.cluster else { return false };
+        let mut recorded = Vec::from_iter(members.split(','));
+        // The last label of a long list is incomplete.
+        if members.len() == MEMBERS_BYTES_MAX {
+            recorded.pop();
+        }
+
+        let labels =
+            Vec::from_iter(initial.members.iter().map(|member| label(&member.name, &member.peer_urls)));
+        let shared = recorded.iter().filter(|one| labels.iter().any(|label| label == **one));
+        2 * shared.count() > recorded.len()
+    }
+
     /// Returns the other histories with backups that began after this one's cluster did, or that were ahead of it when
     /// it began. They supersede it, unless an operator decides otherwise. A history without any key supersedes none: its
     /// cluster was created by mistake, or has nothing to lose.

@@ -1,6 +1,7 @@
 //! Errors at the start of a server.
 
 use std::io;
+use std::path::PathBuf;
 
 use folkmoot_core::error::Fatal;
 use folkmoot_storage::{DamagedPart, StorageError};
@@ -60,6 +61,18 @@ pub enum StartError {
     /// This member is not allowed to join or bootstrap the cluster.
     #[error(transparent)]
     Join(#[from] crate::member::peer::JoinError),
+    /// The member's cluster has the ids of another one, which still has members.
+    #[error(
+        "this member has created a second cluster, probably after it lost its volume, because a member of the first one \
+         has called it: move this data directory away, and mount the right volume, or replace the member with \
+         `folkmoot member remove` and `folkmoot member add`; to keep this store instead, stop the former members, and \
+         delete {}",
+        marker.display()
+    )]
+    Duplicate {
+        /// The file that records the finding.
+        marker: PathBuf,
+    },
     /// `--force-new-cluster` would do harm.
     #[error("refused --force-new-cluster: {0}")]
     Force(String),

@@ -12,6 +12,7 @@ mod auto;
 mod bootstrap;
 mod declared_users;
 mod disk_wait;
+mod duplicate;
 mod force;
 mod next_start;
 mod placeholder;
@@ -189,6 +190,8 @@ impl Server {
         if !server.node.status().is_removed() {
             // Not before there is a leader: members that are still being restored would get a larger bump.
             record_revision(&config.backups, server.node.reader().revision());
+            duplicate::check(&server.node)?;
+            server.runtimes.as_ref().expect("not stopped yet").spawn(duplicate::watch(server.node.clone()));
             server.node.status().set_accepts_clients();
             server.accept(for_clients, client_acceptor.as_ref())?;
         }

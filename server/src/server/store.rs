@@ -116,6 +116,7 @@ pub fn open(
         None => DataDir::open(&config.data_dir, config.wal_dir.as_deref())?,
     };
 
+    super::duplicate::refuse_recorded(&dir)?;
     super::placeholder::check_log_is_trusted(&dir)?;
     let checked = CheckedStore::read(dir, store_options(config))?;
     let identity = checked.dir().identity();

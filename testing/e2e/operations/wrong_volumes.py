@@ -417,6 +417,7 @@ class Trial:
             ("disarm its CORRUPT alarm", self.disarm),
             ("folkmoot backup restore", self.restore),
             ("data-dir used by this member must be removed", self.empty),
+            ("move this data directory away", self.rejoin),
             ("folkmoot member add", self.replace),
             ("add this one to it first", self.replace),
             (FORCE, self.force),
@@ -462,6 +463,11 @@ class Trial:
             self.copies[kept] = self.copies.pop(member.data_dir)
         shutil.rmtree(member.data_dir)
         return member.launch()
+
+    def rejoin(self, member, _line, _serving):
+        member.kill()
+        shutil.rmtree(member.data_dir)
+        return member.launch(EXISTING, only(self.members))
 
     def replace(self, member, line, serving):
         if not serving or member.is_running():

@@ -232,6 +232,17 @@ fn how_to_start(
                  --initial-cluster {all} --initial-cluster-state existing"
             ),
         ]);
+        if let [first, second] = members {
+            let founder = if first.id == added.id { second } else { first };
+            lines.extend([
+                String::new(),
+                format!(
+                    "From now on, start {} with --initial-cluster-state existing too. Otherwise it would create a \
+                     second cluster after the loss of its volume.",
+                    founder.name
+                ),
+            ]);
+        }
     }
 
     // Scripts load these lines into their environment.
@@ -261,5 +272,6 @@ mod tests {
         let lines = how_to_start("m2", &members[1], &members, None);
         assert!(lines[0].starts_with("Member                2 added to cluster"), "{lines:?}");
         assert!(lines[3].contains("--initial-cluster m1=http://a:1,m2=http://b:2 "), "{lines:?}");
+        assert!(lines[5].contains("start m1 with --initial-cluster-state existing"), "{lines:?}");
     }
 }

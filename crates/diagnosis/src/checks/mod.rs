@@ -52,6 +52,7 @@ impl Cluster {
             tokens::check,
             backups::check,
             settings::check,
+            settings::initial_cluster,
             next_start,
             issuer_keys,
             unfinalized,

@@ -1,4 +1,4 @@
-//! Checks that the members agree in the settings that govern the whole cluster.
+//! Checks that the members agree in the settings that govern the whole cluster, and that these still fit it.
 
 use std::collections::BTreeMap;
 
@@ -19,6 +19,24 @@ pub(super) fn check(cluster: &Cluster) -> Vec<Advice> {
 
     flags.retain(|_, values| values.len() > 1);
     flags.iter().map(|(flag, values)| difference(flag, values)).collect()
+}
+
+/// Reports each member of a grown cluster that still has the settings with which it began alone.
+pub(super) fn initial_cluster(cluster: &Cluster) -> Vec<Advice> {
+    if cluster.members.len() < 2 {
+        return Vec::new();
+    }
+
+    let alone = cluster.diagnostics().filter(|(_, diagnostics)| diagnostics.bootstraps_alone);
+    let advice = alone.map(|(member, _)| {
+        let problem = format!(
+            "{} lists only itself in --initial-cluster, so after the loss of its volume it would serve an empty store \
+             until another member reaches it: start it with --initial-cluster-state=existing from now on",
+            member.label()
+        );
+        Advice::new(Check::InitialCluster, problem, FirstStep::MemberList).about(member)
+    });
+    advice.collect()
 }
 
 fn difference(flag: &str, values: &Values<'_>) -> Advice {

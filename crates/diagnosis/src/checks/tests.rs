@@ -250,6 +250,7 @@ const HARMS: &[(Check, Harm)] = &[
     (Check::Unchecked, |all| {
         all.strays.push(Stray::Silent { endpoint: "x:1".into(), reason: "late".into() });
     }),
+    (Check::InitialCluster, |all| all.diagnostics_at(FOLLOWER).bootstraps_alone = true),
     (Check::Unfinalized, |all| (0..3).for_each(|index| all.diagnostics_at(index).newest_format += 1)),
     (Check::Fragmentation, |all| all.status_at(FOLLOWER).db_size_in_use = 1),
     (Check::History, |all| (0..3).for_each(|index| all.hash_at(index).compact_revision = 1)),

@@ -14,6 +14,8 @@ pub enum Marker {
     Forced,
     /// The member has raised its `NOSPACE` alarm, and must clear it once it has space again.
     QuotaAlarm,
+    /// A member of another cluster with the same id has called this one, which must not serve again.
+    Duplicate,
 }
 
 impl DataDir {
@@ -36,10 +38,12 @@ impl DataDir {
         files::sync_parent(&path)
     }
 
-    fn marker_path(&self, marker: Marker) -> PathBuf {
+    /// Returns the file of a marker.
+    pub fn marker_path(&self, marker: Marker) -> PathBuf {
         let name = match marker {
             Marker::Forced => "forced",
             Marker::QuotaAlarm => "quota-alarm",
+            Marker::Duplicate => "duplicate",
         };
         self.path.join(name)
     }

@@ -6,6 +6,7 @@
 //! member/boot        generation: number of the last start
 //! member/forced      exists if the last start had `--force-new-cluster`
 //! member/quota-alarm exists while a `NOSPACE` alarm is raised that the member clears itself
+//! member/duplicate   exists once a former peer has shown that this cluster was created by mistake
 //! member/scrub       position and result of the scrub; a new pass starts without it
 //! member/damage      exists from the finding of damage until its repair
 //! member/repaired    number of repairs, and time of the last one

@@ -62,6 +62,7 @@ pub struct Peers {
     maintenance_lock: Arc<MaintenanceLock>,
     statuses: Arc<Statuses>,
     disks: Arc<KnownDisks>,
+    unknown_members: watch::Receiver<Option<MemberId>>,
     metrics: Arc<Metrics>,
 }
 
@@ -213,6 +214,7 @@ pub fn start(setup: PeersSetup, fatal_handler: &FatalHandler) -> Result<(Peers, 
         maintenance_lock,
         statuses,
         disks,
+        unknown_members: unknown_members_seen.clone(),
         metrics,
     };
 
@@ -440,6 +442,11 @@ impl Peers {
     /// Returns the order in which the members do work that blocks their databases.
     pub fn maintenance_lock(&self) -> &MaintenanceLock {
         &self.maintenance_lock
+    }
+
+    /// Returns the last caller that had the ids of this cluster and this member, but wasn't in the member table.
+    pub fn unknown_members(&self) -> watch::Receiver<Option<MemberId>> {
+        self.unknown_members.clone()
     }
 
     /// Returns the latest status of each member.

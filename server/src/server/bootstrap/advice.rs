@@ -59,8 +59,8 @@ fn awaited_decision(backups: &Listing) -> &'static str {
         }
         Listing::Found { choices, .. } if choices.iter().any(|choice| !choice.is_own) => {
             "a restore of its backups, which members with other names or hosts wrote: if their cluster still exists, \
-             give this one another --backup-to; otherwise run the logged command on one member; to start empty \
-             instead, add the logged flag"
+             list its members in --initial-cluster to join it, or give this one another --backup-to; otherwise run \
+             the logged command on one member; to start empty instead, add the logged flag"
         }
         _ => {
             "a restore of its backups: if a member still has data, start it; otherwise run the logged command on one \

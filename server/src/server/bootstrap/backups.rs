@@ -50,7 +50,7 @@ impl Listing {
 pub struct Choice {
     pub name: String,
     pub summary: String,
-    /// Whether its cluster had one of the initial members.
+    /// Whether the initial members were a majority of its cluster.
     pub is_own: bool,
 }
 
@@ -87,7 +87,7 @@ fn list(settings: &Backups, cluster: &InitialCluster) -> Listing {
     let choices = competing(&histories, cluster).into_iter().map(|history| Choice {
         name: history.name.clone(),
         summary: history.summary(),
-        is_own: history.shares_member(cluster),
+        is_own: history.shares_majority(cluster),
     });
     Listing::Found { choices: choices.collect(), consent }
 }

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use folkmoot_server::{Server, back_up, restore};
 
-use super::support::{Cluster, Node, configs};
+use super::support::{Cluster, HANG_TIMEOUT, Node, configs, diagnostics};
 
 fn refusal(cluster: &Cluster, at: usize) -> String {
     Server::start(cluster.nodes[at].config.clone()).map(drop).expect_err("is refused").to_string()
@@ -63,6 +63,45 @@ async fn a_member_keeps_its_data_when_emptied_members_create_the_cluster_again()
     cluster.nodes[2].config.force_new_cluster = true;
     cluster.start_again(&[2]);
     assert_eq!(cluster.get(2, "a").await.as_deref(), Some("1"));
+}
+
+#[tokio::test]
+async fn a_member_that_began_alone_serves_no_second_cluster_beside_its_peers() {
+    for peers in [1, 2] {
+        let mut cluster = Cluster::start(1);
+        cluster.put(0, "a", "1").await;
+        for _ in 0..peers {
+            cluster.join(0, false).await;
+        }
+        assert!(diagnostics(&cluster, 0).await.bootstraps_alone);
+        assert!(!diagnostics(&cluster, 1).await.bootstraps_alone);
+        cluster.lose(0).await;
+        let config = cluster.nodes[0].config.clone();
+        let volume = cluster.dir.path().join("volume");
+        fs::rename(&config.data_dir, &volume).unwrap();
+
+        // A peer may call before or after the start is complete.
+        let text = match Server::start(config.clone()) {
+            Ok(server) => tokio::time::timeout(HANG_TIMEOUT, server.failed()).await.unwrap(),
+            Err(error) => error.to_string(),
+        };
+        assert!(text.contains("second cluster"), "{text}");
+        for at in cluster.running() {
+            cluster.lose(at).await;
+        }
+        assert_eq!(refusal(&cluster, 0), text);
+
+        let (_, marker) = text.rsplit_once("delete ").unwrap();
+        fs::remove_file(marker).unwrap();
+        cluster.start_again(&[0]);
+        assert_eq!(cluster.get(0, "a").await, None);
+        cluster.lose(0).await;
+
+        fs::remove_dir_all(&config.data_dir).unwrap();
+        fs::rename(&volume, &config.data_dir).unwrap();
+        cluster.start_again(&Vec::from_iter(0..=peers));
+        assert_eq!(cluster.get(0, "a").await.as_deref(), Some("1"));
+    }
 }
 
 #[tokio::test]
