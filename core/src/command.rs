@@ -104,7 +104,8 @@ pub enum Kind {
     RoleGrantPermission = 26,
     /// `etcdserverpb.AuthRoleRevokePermissionRequest`
     RoleRevokePermission = 27,
-    // 28 was the login of unreleased builds. It isn't reused, so that neither build misreads the other's logins.
+    /// The login of stored format 1: auth revision (u64 le), SHA-256 of the token (32 bytes), then the user name
+    UnstoredLogin = 28,
     /// Entry format that all members can read, uv
     EntryFormat = 29,
     /// For each login: SHA-256 of its token (32 bytes), the kind of update (u8), and a time (uv)
@@ -144,6 +145,7 @@ impl Kind {
             25 => Self::RoleDelete,
             26 => Self::RoleGrantPermission,
             27 => Self::RoleRevokePermission,
+            28 => Self::UnstoredLogin,
             29 => Self::EntryFormat,
             30 => Self::LoginUpdate,
             31 => Self::Login,
@@ -159,7 +161,7 @@ impl Kind {
 
     /// Returns whether the command adds, renews or removes logins. It needs no caller, because only a member builds it.
     pub fn is_about_logins(self) -> bool {
-        matches!(self, Self::Login | Self::LoginUpdate)
+        matches!(self, Self::Login | Self::LoginUpdate | Self::UnstoredLogin)
     }
 
     /// Returns whether the command concerns members or alarms, rather than client data.

@@ -46,6 +46,7 @@ fn is_refused_when_corrupt(kind: Kind) -> bool {
         | Kind::RoleRevokePermission
         | Kind::Login
         | Kind::LoginUpdate
+        | Kind::UnstoredLogin
         | Kind::EntryFormat => false,
     }
 }

@@ -6,7 +6,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::meta::Applied;
 use super::observer::ApplyObserver;
-use crate::auth::{self, Auth, AuthReader, Call, Caller, Logins};
+use crate::auth::{self, Auth, AuthReader, Call, Caller, Login, Logins};
 use crate::cluster::{self, Alarm, Alarms, Members};
 use crate::codec::{self, cluster::AlarmAction, lease::Grant};
 use crate::command::{Command, Entry, Kind};
@@ -291,7 +291,8 @@ impl Machine {
                     address: command.address,
                     user,
                 }));
-                let result = match self.execute(command, (entry.index, entry.term), awaited, effects) {
+                let result = match self.execute(command, (entry.index, entry.term), time_ms, awaited, effects)
+                {
                     Ok(reply) => Ok(reply),
                     Err(Failure::Request(error)) => Err(error),
                     Err(Failure::Fatal(fatal)) => return Err(fatal),
@@ -339,6 +340,7 @@ impl Machine {
         &mut self,
         command: Command,
         (index, term): (LogIndex, Term),
+        time_ms: Option<u64>,
         awaited: bool,
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, Failure> {
@@ -474,6 +476,10 @@ impl Machine {
             }
             Kind::Login => Ok(self.log_in(codec::auth::decode_login(body)?)?),
             Kind::LoginUpdate => Ok(self.update_logins(&codec::auth::decode_login_updates(body)?, effects)),
+            Kind::UnstoredLogin => {
+                let (token_hash, login) = codec::auth::decode_unstored_login(body)?;
+                Ok(self.log_in_unstored(token_hash, Login { used_at_ms: time_ms.unwrap_or(0), ..login })?)
+            }
             Kind::EntryFormat => {
                 let format = codec::cluster::decode_entry_format(body)?;
                 if format > self.entry_format {

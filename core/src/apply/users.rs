@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::gate;
 use super::machine::{Effect, Machine};
-use crate::auth::{self, Auth, AuthReader, Call, Caller, Change, LoginUpdate, Logins, TokenHash};
+use crate::auth::{self, Auth, AuthReader, Call, Caller, Change, Login, LoginUpdate, Logins, TokenHash};
 use crate::codec::auth::NewLogin;
 use crate::command::Kind;
 use crate::error::Error;
@@ -85,6 +85,15 @@ impl Machine {
         }
 
         self.logins.add(token_hash, login, logins_max, &mut self.rows);
+        Ok(Reply::Auth { revision: self.store.revision() })
+    }
+
+    /// Replays a login as format 1 applied it. A row would change the state hash, but only on members that replay it.
+    pub(super) fn log_in_unstored(&mut self, token_hash: TokenHash, login: Login) -> Result<Reply, Error> {
+        if !self.auth.is_valid_login(&login.user, login.checked_at) {
+            return Err(Error::AuthOldRevision);
+        }
+        self.logins.add_unstored(token_hash, Login { checked_at: self.auth.revision(), ..login });
         Ok(Reply::Auth { revision: self.store.revision() })
     }
 

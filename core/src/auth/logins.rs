@@ -33,7 +33,7 @@ pub struct Login {
     pub tenant: Arc<str>,
     /// Auth revision at which the credentials were checked.
     pub checked_at: u64,
-    /// Time without a request after which the login expires.
+    /// Time without a request after which the login expires; 0 in stored format 1, where that of the member applies.
     pub ttl_ms: u64,
     /// The last use that a member has reported, in milliseconds since 1970.
     pub used_at_ms: u64,
@@ -99,7 +99,8 @@ pub struct Logins(Arc<Mutex<Table>>);
 impl Logins {
     /// Calls `visit` with a login, under the table's lock. Returns `None` if there is no such login.
     pub fn with<T>(&self, hash: &TokenHash, visit: impl FnOnce(&mut KnownLogin) -> T) -> Option<T> {
-        self.0.lock().by_hash.get_mut(hash).map(visit)
+        let Table { by_hash, unstored, .. } = &mut *self.0.lock();
+        by_hash.get_mut(hash).or_else(|| unstored.get_mut(hash)).map(visit)
     }
 
     /// Visits up to `limit` logins that follow the hash `after`, under the table's lock. Returns the last visited hash.
@@ -154,9 +155,15 @@ impl Logins {
         table.insert(hash, KnownLogin::new(stored));
     }
 
+    /// Adds a login that only this process knows, and that no scan visits.
+    pub(crate) fn add_unstored(&self, hash: TokenHash, login: Login) {
+        self.0.lock().unstored.insert(hash, KnownLogin::new(login));
+    }
+
     /// Renews or removes a login. A removed one never returns.
     pub(crate) fn update(&self, hash: TokenHash, update: LoginUpdate, rows: &mut WriteBatch) {
         let mut table = self.0.lock();
+        table.unstored.remove(&hash);
         let Some(mut login) = table.remove(&hash) else { return };
         match update {
             LoginUpdate::UsedAt(time_ms) => {
@@ -176,6 +183,8 @@ struct Table {
     by_hash: BTreeMap<TokenHash, KnownLogin>,
     /// Each tenant's logins, ordered by their last reported use.
     by_tenant: BTreeMap<Arc<str>, BTreeSet<(u64, TokenHash)>>,
+    /// The logins from a log of stored format 1. They have no row, and must not affect any.
+    unstored: BTreeMap<TokenHash, KnownLogin>,
 }
 
 impl Table {

@@ -72,6 +72,15 @@ pub fn decode_login(mut body: Bytes) -> Result<NewLogin, Fatal> {
     Ok(NewLogin { login, token_hash, active_until, logins_max })
 }
 
+/// Decodes a login of stored format 1, which has neither a TTL nor a time.
+pub fn decode_unstored_login(mut body: Bytes) -> Result<(TokenHash, Login), Fatal> {
+    let unreadable = || Fatal::Entry("login command cannot be decoded".into());
+    let checked_at = body.try_get_u64_le().map_err(|_| unreadable())?;
+    let token_hash = get_token_hash(&mut body).ok_or_else(unreadable)?;
+    let user = str::from_utf8(&body).map_err(|_| unreadable())?;
+    Ok((token_hash, Login { user: user.into(), tenant: user.into(), checked_at, ..Login::default() }))
+}
+
 /// Encodes a member's report about logins.
 pub fn login_updates(updates: &[(TokenHash, LoginUpdate)]) -> Command {
     let mut body = Vec::new();

@@ -114,6 +114,7 @@ fn without_credentials_only_internal_commands_pass() {
             | Kind::RoleRevokePermission => (vec![], user_empty),
             Kind::MemberRemove | Kind::MemberPromote => (vec![0; 8], user_empty),
             Kind::Login => (log_in(7, 0, 0).body.to_vec(), Err(Error::AuthOldRevision)),
+            Kind::UnstoredLogin => (vec![0; 40], Err(Error::AuthOldRevision)),
             Kind::LoginUpdate => (vec![], Ok(())),
             Kind::LeaseExpire => (vec![0; 8], Ok(())),
             Kind::MemberDisk => (vec![0; 16], Ok(())),

@@ -143,7 +143,9 @@ impl Tokens {
     fn look_up(&self, hash: &TokenHash) -> Lookup {
         let now_ms = (self.clock)();
         let found = self.logins.with(hash, |login| {
-            if now_ms.saturating_sub(login.last_use_ms()) >= login.stored().ttl_ms {
+            if Duration::from_millis(now_ms.saturating_sub(login.last_use_ms()))
+                >= self.ttl_of(login.stored())
+            {
                 return Lookup::IdleSince(login.last_use_ms());
             }
             login.record_use(now_ms);
@@ -157,8 +159,12 @@ impl Tokens {
         let now_ms = (self.clock)();
         self.logins.with(hash, |login| {
             login.record_use(now_ms);
-            report_interval(login.stored())
+            self.ttl_of(login.stored()) / REPORTS_PER_TTL
         })
+    }
+
+    fn ttl_of(&self, login: &Login) -> Duration {
+        if login.ttl_ms == 0 { self.ttl } else { Duration::from_millis(login.ttl_ms) }
     }
 
     /// Returns how often [`Self::updates`] has to run.
@@ -206,11 +212,7 @@ fn is_abandoned(login: &KnownLogin) -> bool {
 fn is_report_due(login: &KnownLogin, now_ms: u64) -> bool {
     let reported_ms = login.stored().used_at_ms;
     let age = Duration::from_millis(now_ms.saturating_sub(reported_ms));
-    login.last_use_ms() > reported_ms && age >= report_interval(login.stored())
-}
-
-fn report_interval(login: &Login) -> Duration {
-    Duration::from_millis(login.ttl_ms) / REPORTS_PER_TTL
+    login.last_use_ms() > reported_ms && age >= Duration::from_millis(login.stored().ttl_ms) / REPORTS_PER_TTL
 }
 
 /// Returns the fixed end that a token states, in seconds since 1970. The token's hash covers it.
