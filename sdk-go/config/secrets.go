@@ -8,6 +8,7 @@ import (
 	"io"
 	"maps"
 	"os"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -37,6 +38,9 @@ var (
 	errDamagedSecret  = errors.New("ciphertext of a secret is damaged, publish the secret again")
 	errOtherNamespace = errors.New(
 		"secret was encrypted for another namespace, read that one by its name, or use `config copy-secret`")
+	errUnbound = errors.New("secret is from an earlier build, and not yet bound to its namespace; " +
+		"run `folkmoot config recipients set` with the current recipients and the key")
+	namespaceLine = regexp.MustCompile("^config/[^/]*/\n")
 )
 
 func (l layers) mayHaveCiphertext() bool {
@@ -100,6 +104,9 @@ func decrypt(namespace, ciphertext string, keys []age.Identity) (items.Scalar, e
 	}
 
 	value, isOwn := strings.CutPrefix(string(text), keyOf(namespace, "")+"\n")
+	if !isOwn && !namespaceLine.Match(text) {
+		return items.Scalar{}, errUnbound
+	}
 	if !isOwn {
 		return items.Scalar{}, errOtherNamespace
 	}

@@ -23,6 +23,7 @@ use crate::recipes::config::releases::states::{Findings, Track};
 use crate::recipes::config::rules::ReleaseState;
 use crate::recipes::config::secrets::cipher::{Keyring, Recipients, is_ciphertext};
 use crate::recipes::config::secrets::encryption::{self, Encryption};
+use crate::recipes::config::secrets::keys::KeyOptions;
 use crate::recipes::config::secrets::masking::{ItemChange, Secrets};
 use crate::recipes::config::secrets::{misplaced, schema};
 use crate::recipes::keys::check_new_name;
@@ -842,7 +843,10 @@ impl Publish {
             };
             encryption.apply(items, &secrets)
         };
-        plan.items = config.keys.with_keyring(&config.client, encrypt).await?;
+        // An unbound ciphertext may have been copied from another namespace, so no routine step binds one.
+        let accepts_unbound = self.recipients.is_some() || matches!(self.action, Action::Rollback(Some(_)));
+        let keys = KeyOptions { accepts_unbound, ..config.keys.clone() };
+        plan.items = keys.with_keyring(&config.client, encrypt).await?;
 
         // Ciphertexts are larger than their values.
         self.check_changes(&ledger::difference(&snapshot.items, &plan.items))?;

@@ -67,6 +67,13 @@ impl ConfigState {
         self.head.rollout.as_ref().map(|rollout| (rollout.release, rollout.describe()))
     }
 
+    /// Returns the text by which an unbound ciphertext shows in an item, if the last release may have such ones.
+    pub fn mark_of_unbound_secrets(&self) -> Option<String> {
+        // The builds that wrote them stored no digest of the items.
+        let fingerprint = self.head.recipients.as_ref().filter(|_| self.head.items.is_empty())?;
+        Some(format!(":{fingerprint}:"))
+    }
+
     /// Returns the revision of the newest configuration; 0 for an empty namespace.
     pub fn revision(&self) -> i64 {
         self.newest.as_ref().map_or(0, |newest| newest.revision)

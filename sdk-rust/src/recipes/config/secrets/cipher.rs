@@ -41,10 +41,20 @@ const OTHER_KEYS: &str =
     "secret is encrypted to other keys than those in the key file, use the key of one of its recipients";
 const OTHER_NAMESPACE: &str =
     "secret was encrypted for another namespace, read that one by its name, or use `config copy-secret`";
+pub(super) const UNBOUND: &str = "secret is from an earlier build, and not yet bound to its namespace; run `folkmoot config \
+                                  recipients set` with the current recipients and the key";
 
 /// Returns the line that precedes each encrypted value. A name has no slash, so no such line begins with another.
 fn namespace_line(namespace: &str) -> String {
     format!("config/{namespace}/\n")
+}
+
+/// Returns whether a plaintext begins with the line of any namespace.
+fn is_bound(plaintext: &str) -> bool {
+    plaintext
+        .strip_prefix("config/")
+        .and_then(|rest| rest.split_once('/'))
+        .is_some_and(|(_, rest)| rest.starts_with('\n'))
 }
 
 fn fingerprint_of(text: &str) -> String {
@@ -212,13 +222,15 @@ pub(crate) struct Keyring {
     /// An error matters only once a secret must be decrypted.
     keys: Result<Vec<Box<dyn age::Identity>>, String>,
     pub has_file: bool,
+    /// Whether a value without a namespace line counts as one of any namespace. Only an operator's migration sets it.
+    pub accepts_unbound: bool,
 }
 
 impl Keyring {
     pub fn load(file: Option<&PathBuf>) -> Self {
         let Some(file) = file else {
             let why = "secret is encrypted and no key is set, name the key file in FOLKMOOT_AGE_KEY_FILE";
-            return Self { keys: Err(why.to_owned()), has_file: false };
+            return Self { keys: Err(why.to_owned()), has_file: false, accepts_unbound: false };
         };
 
         let name = file.display().to_string();
@@ -229,7 +241,7 @@ impl Keyring {
             let keys = text.and_then(|text| parse_keys(&text));
             keys.map_err(|why| format!("key file cannot be used: {why} file={name:?}"))
         };
-        Self { keys, has_file: true }
+        Self { keys, has_file: true, accepts_unbound: false }
     }
 
     /// Fails if the key file is missing or invalid.
@@ -263,7 +275,12 @@ impl Keyring {
         })?;
 
         let plaintext = io::read_to_string(reader).map_err(|_| Invalid(DAMAGED))?;
-        let text = plaintext.strip_prefix(&namespace_line(namespace)).ok_or(Invalid(OTHER_NAMESPACE))?;
+        let text = match plaintext.strip_prefix(&namespace_line(namespace)) {
+            Some(text) => text,
+            None if is_bound(&plaintext) => return Err(Invalid(OTHER_NAMESPACE)),
+            None if self.accepts_unbound => &plaintext,
+            None => return Err(Invalid(UNBOUND)),
+        };
         let value = Scalar { text: text.to_owned(), is_literal };
         if value.is_writable() { Ok(value) } else { Err(Invalid(DAMAGED)) }
     }
@@ -302,7 +319,7 @@ mod tests {
 
     fn pair(is_post_quantum: bool) -> (Keyring, String) {
         let (file, public) = generate_key(is_post_quantum);
-        (Keyring { keys: parse_keys(&file), has_file: true }, public)
+        (Keyring { keys: parse_keys(&file), has_file: true, accepts_unbound: false }, public)
     }
 
     #[test]
@@ -334,6 +351,20 @@ mod tests {
                 assert!(keyring.decrypt(other, &ciphertext) == expected, "{own:?} in {other:?}");
             }
         }
+    }
+
+    #[test]
+    fn cf_24_only_a_migration_opens_an_unbound_ciphertext_and_never_that_of_another_namespace() {
+        let (reader, public) = pair(false);
+        let recipients = Recipients::parse([public]).unwrap();
+        let unbound =
+            format!("{TEXT_PREFIX}0:{}", STANDARD.encode(recipients.age_file(b"config/x").unwrap()));
+        let foreign = recipients.encrypt("pay", &Scalar::text("hunter2")).unwrap();
+        assert!(reader.decrypt("shop", &unbound).is_err_and(|why| why == UNBOUND));
+
+        let migration = Keyring { accepts_unbound: true, ..reader };
+        assert_eq!(migration.decrypt("shop", &unbound).unwrap().text, "config/x");
+        assert!(migration.decrypt("shop", &foreign).is_err_and(|why| why == OTHER_NAMESPACE));
     }
 
     #[test]

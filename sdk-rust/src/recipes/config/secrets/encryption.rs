@@ -7,7 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use super::cipher::{Ciphertext, Keyring, Recipients, embeds_ciphertext, is_ciphertext, may_have_ciphertext};
+use super::cipher::{
+    Ciphertext, Keyring, Recipients, UNBOUND, embeds_ciphertext, is_ciphertext, may_have_ciphertext,
+};
 use super::masking::{Leaf, MASK, Place, Secrets};
 use super::rewrite::rewrite;
 use crate::error::{Error, ErrorKind, Result};
@@ -166,7 +168,17 @@ impl Encryption<'_> {
 
     /// Decrypts a ciphertext for other recipients, unless that would expose it without the publisher's request.
     fn decrypt(&self, ciphertext: &str, stored: Option<&String>) -> Result<Scalar, String> {
-        Ciphertext::parse(ciphertext)?;
+        // Earlier builds left the namespace out of the fingerprint, too.
+        if Some(Ciphertext::parse(ciphertext)?.fingerprint) == self.recipients.fingerprint().as_deref() {
+            if !self.keyring.accepts_unbound {
+                return Err(UNBOUND.to_owned());
+            }
+            let advice = "cannot bind a secret of an earlier build to its namespace";
+            return self
+                .keyring
+                .decrypt(self.namespace, ciphertext)
+                .map_err(|why| format!("{advice}: {why}"));
+        }
         if !self.sets_recipients && self.recipients.is_empty() {
             return Err("secret is encrypted, but the namespace has no recipients; set them first".to_owned());
         }

@@ -16,6 +16,8 @@ pub(crate) struct KeyOptions {
     pub expected_recipients: Option<Vec<String>>,
     /// Whether the process neither encrypts nor decrypts.
     pub is_ciphertext_only: bool,
+    /// See [`Keyring::accepts_unbound`].
+    pub accepts_unbound: bool,
 }
 
 /// Omits the options, in which a user may have put a private key by mistake.
@@ -55,7 +57,12 @@ impl KeyOptions {
         work: impl FnOnce(&Keyring) -> Result<T> + Send + 'static,
     ) -> Result<T> {
         let file = self.key_file();
-        let task = client.connections()?.handle.spawn_blocking(move || work(&Keyring::load(file.as_ref())));
+        let accepts_unbound = self.accepts_unbound;
+        let task = client.connections()?.handle.spawn_blocking(move || {
+            let mut keyring = Keyring::load(file.as_ref());
+            keyring.accepts_unbound = accepts_unbound;
+            work(&keyring)
+        });
         task.await.map_err(|_| Error::internal("work on encrypted secrets was aborted"))?
     }
 
