@@ -74,6 +74,8 @@ pub enum ProblemKind {
     JobSkipsTicks,
     /// A reader has rejected a release.
     ReleaseRejected,
+    /// A configuration has secrets of an earlier build, which no reader accepts.
+    SecretsUnbound,
     /// Readers do not run the release that is meant for them.
     ReadersLag,
     /// A lock is held long while others wait.
@@ -84,6 +86,8 @@ pub enum ProblemKind {
     QueueDeadLetters,
     /// A rollout was neither promoted nor aborted.
     RolloutForgotten,
+    /// A role may report the use of a configuration, but not record a failed release.
+    RoleIncomplete,
     /// A link leaves out instances that it can't copy.
     LinkIncomplete,
     /// A record or a note cannot be decoded.
@@ -97,7 +101,7 @@ pub enum ProblemKind {
 
 impl ProblemKind {
     /// All kinds that applications can have, in their order.
-    pub const ALL: [Self; 25] = [
+    pub const ALL: [Self; 27] = [
         Self::HostDown,
         Self::ServiceLost,
         Self::ServiceDown,
@@ -115,11 +119,13 @@ impl ProblemKind {
         Self::JobRunsLong,
         Self::JobSkipsTicks,
         Self::ReleaseRejected,
+        Self::SecretsUnbound,
         Self::ReadersLag,
         Self::LockHeldLong,
         Self::QueueOldMessage,
         Self::QueueDeadLetters,
         Self::RolloutForgotten,
+        Self::RoleIncomplete,
         Self::LinkIncomplete,
         Self::DamagedRecord,
         Self::Unchecked,
@@ -148,6 +154,8 @@ impl ProblemKind {
             Self::QueueOldMessage => "queue-old-message",
             Self::QueueDeadLetters => "queue-dead-letters",
             Self::RolloutForgotten => "rollout-forgotten",
+            Self::SecretsUnbound => "secrets-unbound",
+            Self::RoleIncomplete => "role-incomplete",
             Self::LinkDown => "link-down",
             Self::LinkLags => "link-lags",
             Self::LinkIncomplete => "link-incomplete",
@@ -177,6 +185,7 @@ impl ProblemKind {
             Self::JobRunsLong => MINUTE,
             Self::RolloutForgotten => 24 * 60 * MINUTE,
             Self::JobFailed | Self::ReleaseRejected | Self::QueueDeadLetters => Duration::ZERO,
+            Self::SecretsUnbound | Self::RoleIncomplete => Duration::ZERO,
             Self::DamagedRecord | Self::Unchecked | Self::Cluster(_) => Duration::ZERO,
         }
     }
@@ -210,7 +219,8 @@ impl ProblemKind {
 
     /// Returns whether an operator can set a threshold for this kind.
     pub fn has_threshold(self) -> bool {
-        self.subject_kind().is_some_and(|kind| kind != SubjectKind::Store)
+        let needs_migration = matches!(self, Self::SecretsUnbound | Self::RoleIncomplete);
+        !needs_migration && self.subject_kind().is_some_and(|kind| kind != SubjectKind::Store)
     }
 
     /// Returns whether this kind counts the failures within its threshold, instead of the duration of a state.
@@ -230,6 +240,7 @@ impl ProblemKind {
             | Self::JobRunsLong
             | Self::JobSkipsTicks => SubjectKind::Job,
             Self::ReleaseRejected | Self::ReadersLag | Self::RolloutForgotten => SubjectKind::Config,
+            Self::SecretsUnbound | Self::RoleIncomplete => SubjectKind::Config,
             Self::QueueOldMessage | Self::QueueDeadLetters => SubjectKind::Queue,
             Self::ElectionWithoutCandidate | Self::LeaderStalled | Self::ElectionFlapping => {
                 SubjectKind::Election
@@ -271,6 +282,8 @@ impl ProblemKind {
                 "Fix the cause of the failures, and then retry or delete the dead letters."
             }
             Self::RolloutForgotten => "Promote or abort the rollout.",
+            Self::SecretsUnbound => "Run config recipients set with the current recipients and the key.",
+            Self::RoleIncomplete => "Run role permit with --config-report for that role again.",
             Self::LinkDown => "Start a replica of the link, or delete the link if it's no longer needed.",
             Self::LinkLags => "Check the source and the network, and read the log of the link's leader.",
             Self::LinkIncomplete => "Fix these instances, or select other services with --service.",
@@ -304,6 +317,8 @@ impl ProblemKind {
             Self::ReleaseRejected | Self::ReadersLag => format!("config readers {name}"),
             Self::LeaderStalled => format!("leader {name}"),
             Self::RolloutForgotten => format!("config history {name}"),
+            Self::SecretsUnbound => format!("config recipients get {name}"),
+            Self::RoleIncomplete => "role list".to_owned(),
             // `locks` takes a name such as `release` for a subcommand.
             Self::LockHeldLong | Self::PartitionsUnowned => format!("locks -- {}", shell_word(&subject.name)),
             Self::QueueOldMessage | Self::QueueDeadLetters => format!("queue show {name}"),
@@ -339,7 +354,7 @@ pub struct Problem {
     pub next_step: String,
     /// A command that shows more and changes nothing, quoted for a shell.
     pub command: String,
-    /// A command that changes the cluster, for some of its own problems.
+    /// A command that changes the cluster, for some problems.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub remedy: Option<Remedy>,
     /// Revision by which the state had begun, or 0 if it is unknown. A dismissal at or after it hides the problem.

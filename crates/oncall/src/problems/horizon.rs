@@ -51,6 +51,7 @@ fn can_lose_start(kind: ProblemKind) -> bool {
         | JobRunsLong
         | JobSkipsTicks => false,
         ReleaseRejected | ReadersLag | RolloutForgotten | QueueOldMessage | QueueDeadLetters => false,
+        SecretsUnbound | RoleIncomplete => false,
         LinkDown | LinkLags | LinkIncomplete | DamagedRecord | Unchecked | Cluster(_) => false,
     }
 }

@@ -30,6 +30,7 @@ mod links;
 mod locks;
 mod queues;
 mod releases;
+mod roles;
 mod services;
 mod shards;
 mod tracked;

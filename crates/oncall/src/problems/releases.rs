@@ -7,7 +7,10 @@ use std::time::Duration;
 use folkmoot_client::embedding::limit_reads;
 use folkmoot_client::recipes::state::{ConfigState, ReleaseFailure};
 use folkmoot_client::{Client, Get, KeyChange, Keys, Result};
+use folkmoot_diagnosis::Remedy;
+use folkmoot_diagnosis::text::shell_word;
 
+use super::roles::Roles;
 use super::tracked::{
     Entry, SUBJECTS_MAX, Stopwatch, Tracked, changed_keys, counted, has_elapsed, run_lookups, time_of,
     visit_deletions,
@@ -30,6 +33,7 @@ pub(super) struct Releases {
     /// `names` includes the changes up to this revision.
     listed_revision: i64,
     namespaces: Tracked<ConfigState, History>,
+    roles: Roles,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -39,6 +43,7 @@ struct History {
     failed_ms: Option<i64>,
     lag_start_ms: Option<i64>,
     rollout_changed_ms: Option<i64>,
+    has_unbound_secrets: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -80,7 +85,7 @@ impl Releases {
             found.extend(evaluate(subject, state, history, stopwatch, thresholds, round.now_ms));
         }
         self.namespaces.report_faults(found);
-        Ok(())
+        self.roles.scan(round, &self.names, found).await
     }
 
     pub(super) fn bytes_held(&self) -> usize {
@@ -164,6 +169,11 @@ async fn read_history(client: &Client, name: &str, config: &ConfigState) -> Resu
     }
     history.failed_ms = time_of(client, history.failure.as_ref().map(|failure| &failure.report)).await?;
     history.lag_start_ms = time_of(client, config.lag_start.as_ref()).await?;
+
+    if let Some(mark) = config.mark_of_unbound_secrets() {
+        let items = client.get_bounded(Get::prefix(format!("{CONFIG_PREFIX}{name}/items/"))).await?;
+        history.has_unbound_secrets = items.kvs.iter().any(|kv| kv.value_text().contains(&mark));
+    }
 
     if let Some((release, _)) = config.rollout() {
         history.rollout_changed_ms = match time_of(client, config.rollout_changed.as_ref()).await? {
@@ -267,7 +277,24 @@ fn evaluate(
         let cause = format!("Release {release} still reaches only some readers: {readers}.");
         report(ProblemKind::RolloutForgotten, changed.revision, history.rollout_changed_ms, cause, None);
     }
+
+    if history.has_unbound_secrets {
+        found.push(unbound_secrets(subject, config));
+    }
     found
+}
+
+fn unbound_secrets(subject: &Subject, config: &ConfigState) -> Problem {
+    let name = shell_word(&subject.name);
+    let condition = match config.rollout() {
+        Some(_) => "After config abort, with the readers' key in FOLKMOOT_AGE_KEY_FILE",
+        None => "With the readers' key in FOLKMOOT_AGE_KEY_FILE",
+    };
+    let command = format!("folkmoot config recipients set {name} $(folkmoot config recipients get {name})");
+
+    let cause = "Readers refuse its secrets, which are from an earlier build, until `config recipients set`.";
+    let problem = Problem::new(ProblemKind::SecretsUnbound, subject.clone(), config.revision(), None, cause);
+    Problem { remedy: Some(Remedy { condition: condition.into(), command }), ..problem }
 }
 
 #[cfg(test)]
@@ -322,6 +349,7 @@ mod tests {
             failed_ms: Some(0),
             lag_start_ms: Some(0),
             rollout_changed_ms: Some(0),
+            has_unbound_secrets: false,
         };
         let thresholds = Thresholds {
             rejected: Duration::ZERO,

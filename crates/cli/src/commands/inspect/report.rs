@@ -155,16 +155,19 @@ struct BusyClient<'a> {
     client: &'a ClientActivity,
 }
 
-fn lines_of_problem(problem: &Problem) -> [String; 3] {
-    let Problem { subject, cause, next_step, command, .. } = problem;
+fn lines_of_problem(problem: &Problem) -> Vec<String> {
+    let Problem { subject, cause, next_step, command, remedy, .. } = problem;
     let since =
         problem.since_ms.map(|time_ms| format!(" since {}", list::time(Some(time_ms)))).unwrap_or_default();
-    let lines = [
+    let mut lines = vec![
         format!("- {subject}, {}{since}: {cause}", problem.kind.name()),
         format!("  {next_step}"),
         format!("    {command}"),
     ];
-    lines.map(|line| list::printable(&line))
+    if let Some(remedy) = remedy {
+        lines.extend([format!("  {}:", remedy.condition), format!("    {}", remedy.command)]);
+    }
+    lines.iter().map(|line| list::printable(line)).collect()
 }
 
 fn size(bytes: i64) -> String {
