@@ -1,8 +1,10 @@
 //! Loads certificates, keys and CA bundles from the configured files.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
+use std::sync::Mutex;
 
 use folkmoot_trust::{KeyError, Trust};
 use tokio_rustls::rustls::crypto::CryptoProvider;
@@ -59,7 +61,12 @@ impl SettingFile {
         let trust = Trust::new(folkmoot_trust::authorities(&self.read()?), provider);
         let trust = trust.ok_or_else(|| self.error(NO_CERTIFICATE))?;
 
+        // A file is read again for each check of the next start.
+        static REPORTED: Mutex<BTreeSet<(PathBuf, String)>> = Mutex::new(BTreeSet::new());
         for subject in trust.invalid_at(UnixTime::now()) {
+            if !REPORTED.lock().expect("nothing panics").insert((self.path.clone(), subject.to_string())) {
+                continue;
+            }
             let path = self.path.display();
             tracing::warn!(%path, subject, "authority has expired or is not valid yet, its certificates are refused");
         }

@@ -19,6 +19,9 @@ const ABANDONED_AFTER: Duration = Duration::from_secs(3600);
 const OWNER_ONLY_DIR_MODE: u32 = 0o700;
 const OWNER_ONLY_FILE_MODE: u32 = 0o600;
 
+/// The kind of the errors of a destination that is overloaded or unreachable.
+pub(super) const OUTAGE: io::ErrorKind = io::ErrorKind::ResourceBusy;
+
 /// Stores objects under paths with at most one folder.
 pub(super) trait Destination: Send + Sync {
     /// Returns the paths and sizes of the objects.
@@ -30,6 +33,9 @@ pub(super) trait Destination: Send + Sync {
 
     /// Opens an object.
     fn get(&self, path: &str) -> io::Result<Box<dyn Read + '_>>;
+
+    /// Fails unless an object exists. Reads none of it.
+    fn check_exists(&self, path: &str) -> io::Result<()>;
 
     /// Deletes an object, if it exists.
     fn delete(&self, path: &str) -> io::Result<()>;
@@ -54,7 +60,7 @@ pub(super) fn at(url: &BackupUrl) -> io::Result<Box<dyn Destination>> {
 struct Directory(PathBuf);
 
 /// Converts the error `NotFound` to `None`.
-fn if_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+pub(super) fn if_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         result => result.map(Some),
@@ -128,6 +134,10 @@ impl Destination for Directory {
 
     fn get(&self, path: &str) -> io::Result<Box<dyn Read + '_>> {
         Ok(Box::new(File::open(self.0.join(path))?))
+    }
+
+    fn check_exists(&self, path: &str) -> io::Result<()> {
+        self.get(path).map(drop)
     }
 
     fn delete(&self, path: &str) -> io::Result<()> {

@@ -3,9 +3,11 @@
 use std::error::Error;
 use std::io;
 use std::path::Path;
+use std::sync::LazyLock;
 
-use object_store::client::{HttpClient, HttpConnector};
+use object_store::client::{HttpClient, HttpConnector, HttpError, HttpRequest, HttpResponse, HttpService};
 use object_store::{ClientConfigKey, ClientOptions};
+use regex::bytes::{Captures, Regex};
 use reqwest::{Proxy, redirect};
 use tokio_rustls::rustls::{self, CertificateError, ClientConfig};
 
@@ -52,8 +54,42 @@ impl HttpConnector for Transport {
         for proxy in &self.proxies {
             builder = builder.proxy(proxy.clone());
         }
-        builder.build().map(HttpClient::new).map_err(|error| failed(error.into()))
+        let client = builder.build().map_err(|error| failed(error.into()))?;
+        Ok(HttpClient::new(ListingFilter(HttpClient::new(client))))
     }
+}
+
+/// Removes the keys that `object_store` cannot represent, such as `a//b`, from listings. One would fail the whole listing,
+/// and no backup has such a name.
+#[derive(Debug)]
+struct ListingFilter(HttpClient);
+
+#[tonic::async_trait]
+impl HttpService for ListingFilter {
+    async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        let is_listing = request.uri().query().is_some_and(|query| query.contains("list-type=2"));
+        let response = self.0.execute(request).await?;
+        if !is_listing {
+            return Ok(response);
+        }
+
+        let (parts, body) = response.into_parts();
+        Ok(HttpResponse::from_parts(parts, without_invalid_keys(&body.bytes().await?).into()))
+    }
+}
+
+fn without_invalid_keys(listing: &[u8]) -> Vec<u8> {
+    static ENTRY: LazyLock<Regex> =
+        LazyLock::new(|| Regex::new("(?s-u)<Contents>.*?<Key>(.*?)</Key>.*?</Contents>").expect("is valid"));
+    static CONTROL_CHARACTER: LazyLock<Regex> = LazyLock::new(|| {
+        Regex::new("(?i-u)&#(x0*(1?[0-9a-f]|7f)|0*([12]?[0-9]|3[01]|127));").expect("is valid")
+    });
+
+    let keep_if_valid = |entry: &Captures<'_>| {
+        let is_path = str::from_utf8(&entry[1]).is_ok_and(|key| object_store::path::Path::parse(key).is_ok());
+        if is_path && !CONTROL_CHARACTER.is_match(&entry[1]) { entry[0].to_vec() } else { Vec::new() }
+    };
+    ENTRY.replace_all(listing, keep_if_valid).into_owned()
 }
 
 /// Returns an environment variable, unless it is empty.

@@ -1,27 +1,34 @@
 //! S3 as a destination. `object_store` finds the credentials, signs and retries.
 
 use std::io::{self, Read};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::{Buf as _, Bytes};
 use futures_util::stream::BoxStream;
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use http::Uri;
 use object_store::aws::{AmazonS3, AmazonS3Builder};
+use object_store::multipart::MultipartStore as _;
 use object_store::path::Path;
-use object_store::{ObjectStore as _, ObjectStoreExt as _, RetryConfig};
+use object_store::{
+    Error, GetOptions, GetRange, ObjectMeta, ObjectStore as _, ObjectStoreExt as _, PutPayload, RetryConfig,
+};
 use tokio::runtime::Runtime;
 
-use super::destination::Destination;
+use super::destination::{Destination, OUTAGE, if_found};
 use super::http::{Transport, connection_failures, variable};
 
 /// Size of the parts of a large object. S3 requires 5 MiB or more.
 const PART_BYTES: u64 = 8 << 20;
 /// S3 accepts no more parts.
 const PARTS_MAX: u64 = 10_000;
-/// Limits of the retries of one request.
+/// Limits of the quick retries by `object_store`. They are short, so that a wrong endpoint is reported at once.
 const RETRIES_MAX: usize = 4;
 const RETRY_TIME_MAX: Duration = Duration::from_secs(45);
+/// Time for which a request is repeated while S3 is overloaded, and a download while it makes no progress.
+const PATIENCE: Duration = Duration::from_secs(120);
+const PAUSE_MIN: Duration = Duration::from_millis(250);
+const PAUSE_MAX: Duration = Duration::from_secs(5);
 
 /// A folder in a bucket.
 pub(super) struct Bucket {
@@ -39,7 +46,7 @@ impl Bucket {
 
         let retry =
             RetryConfig { max_retries: RETRIES_MAX, retry_timeout: RETRY_TIME_MAX, ..RetryConfig::default() };
-        let store = AmazonS3Builder::from_env()
+        let store = builder_from_env()
             .with_bucket_name(bucket)
             .with_retry(retry)
             // Not every compatible store deletes in bulk.
@@ -55,9 +62,31 @@ impl Bucket {
         })
     }
 
-    /// Blocks until `call` has finished, and converts its error.
-    fn wait<T>(&self, call: impl Future<Output = object_store::Result<T>>) -> io::Result<T> {
-        self.runtime.as_ref().expect("is there until the drop").block_on(call).map_err(failed)
+    /// Blocks until `call` has finished, and converts its error. Repeats it while S3 is overloaded.
+    fn wait<T>(&self, call: impl AsyncFnMut() -> object_store::Result<T>) -> io::Result<T> {
+        self.repeat_while(is_overloaded, call)
+    }
+
+    fn repeat_while<T>(
+        &self,
+        is_temporary: fn(&Error) -> bool,
+        mut call: impl AsyncFnMut() -> object_store::Result<T>,
+    ) -> io::Result<T> {
+        let runtime = self.runtime.as_ref().expect("is there until the drop");
+        let deadline = Instant::now() + PATIENCE;
+        let mut pause = PAUSE_MIN;
+        loop {
+            match runtime.block_on(call()) {
+                Err(error) if is_temporary(&error) && Instant::now() < deadline => {
+                    if pause == PAUSE_MIN {
+                        tracing::warn!(error = %failed(error), "S3 request failed, repeating it for up to {PATIENCE:?}");
+                    }
+                }
+                result => return result.map_err(failed),
+            }
+            std::thread::sleep(pause.mul_f64(rand::random_range(0.5..1.0)));
+            pause = PAUSE_MAX.min(2 * pause);
+        }
     }
 
     fn path(&self, path: &str) -> Path {
@@ -74,6 +103,16 @@ impl Drop for Bucket {
     }
 }
 
+/// As `AmazonS3Builder::from_env`, without the empty variables that Compose makes of unset ones.
+fn builder_from_env() -> AmazonS3Builder {
+    let names = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
+    let settings = names.filter(|name| name.starts_with("AWS_")).filter_map(|name| {
+        let key = name.to_ascii_lowercase().parse().ok()?;
+        Some((key, variable(&name)?))
+    });
+    settings.fold(AmazonS3Builder::new(), |builder, (key, value)| builder.with_config(key, value))
+}
+
 /// Rejects the values on which `object_store` panics when it signs or sends a request.
 fn check_variables() -> io::Result<()> {
     let is_word = |text: &str| text.bytes().all(|byte| byte.is_ascii_graphic());
@@ -81,7 +120,7 @@ fn check_variables() -> io::Result<()> {
         |text: &str| text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
     let check = |names: &[&str], is_valid: &dyn Fn(&str) -> bool, rule: &str| {
         for name in names {
-            if std::env::var(format!("AWS_{name}")).is_ok_and(|text| !is_valid(&text)) {
+            if variable(&format!("AWS_{name}")).is_some_and(|text| !is_valid(&text)) {
                 return Err(io::Error::other(format!("AWS_{name} must {rule}")));
             }
         }
@@ -119,9 +158,26 @@ fn check_combinations() -> io::Result<()> {
     Ok(())
 }
 
+/// Returns the HTTP status in an error. Its type is private to `object_store`.
+fn status_of(error: &Error) -> Option<u16> {
+    error.to_string().split_once("status code: ")?.1.get(..3)?.parse().ok()
+}
+
+/// Returns whether S3 asks to repeat the request later. It can do so with the statuses 200 and 400, too.
+fn is_overloaded(error: &Error) -> bool {
+    let has_code = |code: &&str| error.to_string().contains(&format!("<Code>{code}</Code>"));
+    matches!(status_of(error), Some(408 | 429 | 500 | 502..=504))
+        || ["SlowDown", "InternalError", "RequestTimeout"].iter().any(has_code)
+}
+
+/// Returns whether S3 is overloaded, or the connection has failed.
+fn is_outage(error: &Error) -> bool {
+    is_overloaded(error) || !connection_failures(error).is_empty()
+}
+
 /// Converts an error of `object_store`. Keeps only code and message of S3's response: the rest may repeat the request,
 /// with its token.
-fn failed(error: object_store::Error) -> io::Error {
+fn failed(error: Error) -> io::Error {
     let text = error.to_string();
     let element = |tag| {
         let (_, after_tag) = text.split_once(tag)?;
@@ -143,12 +199,17 @@ fn failed(error: object_store::Error) -> io::Error {
     }
     let mut reasons = vec![response];
     reasons.extend(connection_failures(&error));
-    io::Error::other(reasons.join(": "))
+    let kind = match error {
+        Error::NotFound { .. } => io::ErrorKind::NotFound,
+        _ if is_outage(&error) => OUTAGE,
+        _ => io::ErrorKind::Other,
+    };
+    io::Error::new(kind, reasons.join(": "))
 }
 
 impl Destination for Bucket {
     fn list(&self) -> io::Result<Vec<(String, u64)>> {
-        let objects: Vec<_> = self.wait(self.store.list(Some(&self.prefix)).try_collect())?;
+        let objects: Vec<_> = self.wait(async || self.store.list(Some(&self.prefix)).try_collect().await)?;
         let relative = |path: &Path| Some(Path::from_iter(path.prefix_match(&self.prefix)?).to_string());
         Ok(objects.iter().filter_map(|object| Some((relative(&object.location)?, object.size))).collect())
     }
@@ -158,42 +219,82 @@ impl Destination for Bucket {
         let part_bytes = PART_BYTES.max(bytes.div_ceil(PARTS_MAX));
         let mut next_part = || {
             let mut part = Vec::with_capacity(part_bytes.min(bytes) as usize);
-            (&mut *content).take(part_bytes).read_to_end(&mut part).map(|_| part.into())
+            (&mut *content).take(part_bytes).read_to_end(&mut part).map(|_| PutPayload::from(part))
         };
         if bytes <= part_bytes {
-            return self.wait(self.store.put(&path, next_part()?)).map(drop);
+            let whole = next_part()?;
+            return self.wait(async || self.store.put(&path, whole.clone()).await).map(drop);
         }
 
-        let mut upload = self.wait(self.store.put_multipart(&path))?;
-        let sent = (0..bytes.div_ceil(part_bytes)).try_for_each(|_| self.wait(upload.put_part(next_part()?)));
-        let completed = sent.and_then(|()| self.wait(upload.complete()));
+        let id = self.wait(async || self.store.create_multipart(&path).await)?;
+        let parts = (0..bytes.div_ceil(part_bytes) as usize).map(|index| {
+            let part = next_part()?;
+            self.wait(async || self.store.put_part(&path, &id, index, part.clone()).await)
+        });
+        let completed = parts.collect::<io::Result<Vec<_>>>().and_then(|parts| {
+            self.wait(async || self.store.complete_multipart(&path, &id, parts.clone()).await)
+        });
         if completed.is_err() {
             // Frees the uploaded parts if possible. The caller receives the error of the upload.
-            let _ = self.wait(upload.abort());
+            let _ = self.wait(async || self.store.abort_multipart(&path, &id).await);
         }
         completed.map(drop)
     }
 
     fn get(&self, path: &str) -> io::Result<Box<dyn Read + '_>> {
-        let pieces = self.wait(self.store.get(&self.path(path)))?.into_stream().fuse().boxed();
-        Ok(Box::new(Download { bucket: self, pieces, piece: Bytes::new() }))
+        let path = self.path(path);
+        let response = self.repeat_while(is_outage, async || self.store.get(&path).await)?;
+        let object = response.meta.clone();
+        let pieces = Some(response.into_stream().fuse().boxed());
+        Ok(Box::new(Download { bucket: self, object, offset: 0, pieces, piece: Bytes::new() }))
+    }
+
+    fn check_exists(&self, path: &str) -> io::Result<()> {
+        self.wait(async || self.store.head(&self.path(path)).await).map(drop)
     }
 
     fn delete(&self, path: &str) -> io::Result<()> {
-        self.wait(self.store.delete(&self.path(path)))
+        // Unlike AWS, some compatible stores report a missing object.
+        if_found(self.wait(async || self.store.delete(&self.path(path)).await)).map(drop)
     }
 }
 
+/// Resumes after a failure. `object_store` does so only within its first [`RETRY_TIME_MAX`].
 struct Download<'a> {
     bucket: &'a Bucket,
-    pieces: BoxStream<'static, object_store::Result<Bytes>>,
+    object: ObjectMeta,
+    /// Number of bytes received.
+    offset: u64,
+    /// `None` after a failure.
+    pieces: Option<BoxStream<'static, object_store::Result<Bytes>>>,
     piece: Bytes,
+}
+
+impl Download<'_> {
+    async fn next_piece(&mut self) -> object_store::Result<Option<Bytes>> {
+        let mut pieces = match self.pieces.take() {
+            Some(pieces) => pieces,
+            None => {
+                let range = Some(GetRange::Offset(self.offset));
+                let options =
+                    GetOptions { range, if_match: self.object.e_tag.clone(), ..GetOptions::default() };
+                self.bucket.store.get_opts(&self.object.location, options).await?.into_stream().fuse().boxed()
+            }
+        };
+        let piece = pieces.try_next().await?;
+        self.pieces = Some(pieces);
+        Ok(piece)
+    }
 }
 
 impl Read for Download<'_> {
     fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
-        while self.piece.is_empty() {
-            let Some(piece) = self.bucket.wait(self.pieces.try_next())? else { break };
+        let bucket = self.bucket;
+        while self.piece.is_empty() && self.offset < self.object.size {
+            let Some(piece) = bucket.repeat_while(is_outage, async || self.next_piece().await)? else {
+                break;
+            };
+            self.offset += piece.len() as u64;
             self.piece = piece;
         }
         (&mut self.piece).reader().read(bytes)

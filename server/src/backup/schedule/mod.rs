@@ -763,8 +763,7 @@ fn newest_full_ms(history: &History, now_ms: i64) -> i64 {
 impl Repository {
     fn check_exists(&self, path: &str) -> Result<()> {
         self.destination
-            .get(path)
-            .map(drop)
+            .check_exists(path)
             .map_err(|error| self.failed("find the last full backup", path, error))
     }
 
@@ -794,7 +793,7 @@ impl Repository {
         Ok(())
     }
 
-    /// Uploads an object. A full backup is read back, and deleted if that fails, so that no restore selects it.
+    /// Uploads an object. A full backup is read back, and deleted if it is unusable, so that no restore selects it.
     fn upload(&self, history: &History, Spooled(object, mut file): Spooled) -> Result<Object> {
         let path = history.path(object);
         self.destination
@@ -805,8 +804,10 @@ impl Repository {
         if object.is_full()
             && let Err(error) = self.verify(history, &object, &drop)
         {
-            // The caller receives the error of the verification, even if this fails too.
-            let _ = self.destination.delete(&path);
+            if !error.is_outage {
+                // The caller receives the error of the verification, even if this fails too.
+                let _ = self.destination.delete(&path);
+            }
             return Err(error);
         }
         Ok(object)
