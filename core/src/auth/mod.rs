@@ -28,6 +28,7 @@ mod etcd;
 mod intervals;
 mod logins;
 mod reader;
+mod revocations;
 pub mod rows;
 mod state;
 

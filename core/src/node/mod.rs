@@ -260,6 +260,11 @@ impl Node {
         (self.raft.term(), leads.then(|| self.raft.last_index()))
     }
 
+    /// Returns the last entry of the log.
+    pub fn log_end(&self) -> crate::wal::LogPoint {
+        crate::wal::LogPoint { index: self.raft.last_index(), term: self.raft.last_term() }
+    }
+
     /// Returns all live leases.
     pub fn leases(&self) -> &crate::lease::Leases {
         self.machine.leases()

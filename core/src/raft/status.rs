@@ -53,6 +53,11 @@ impl RaftDriver {
         LogIndex(self.raw.raft.raft_log.last_index())
     }
 
+    /// Returns the term of the last entry.
+    pub fn last_term(&self) -> Term {
+        Term(self.raw.raft.raft_log.last_term())
+    }
+
     /// Returns the payloads of all entries after `index`, or `None` if some have left the memory.
     pub fn payloads_after(&self, index: LogIndex) -> Option<Vec<Bytes>> {
         let entries =

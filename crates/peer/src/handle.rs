@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use folkmoot_core::types::MemberId;
+use folkmoot_core::wal::LogPoint;
 use tokio::runtime::Handle;
 
 use crate::config::{Identity, PeerConfig, StartError};
@@ -58,6 +59,11 @@ impl PeerHandle {
         }
         shared.tasks.spawn(Arc::clone(&shared).unreachable_task());
         Ok(Self { shared })
+    }
+
+    /// Answers [`fetch_log_end`](crate::fetch_log_end) with `log_end` from now on. Only the first call counts.
+    pub fn serve_log_end(&self, log_end: impl Fn() -> LogPoint + Send + Sync + 'static) {
+        self.shared.log_end.get_or_init(|| Box::new(log_end));
     }
 
     /// Replaces the membership: connects to new members, and closes the connections that are no longer allowed, sending

@@ -55,7 +55,7 @@ pub use handshake::{BackupReport, BlockError, ClusterInfo, MemberInfo, ProbeResp
 pub use listener::PeerListener;
 pub use member::PeerMember;
 pub use newcomer::serve_description;
-pub use request::{FetchError, fetch_cluster, probe};
+pub use request::{FetchError, fetch_cluster, fetch_log_end, probe};
 pub use snapshot::{SnapshotError, SnapshotProgress, SpaceShortage};
 pub use stream::PeerTls;
 pub use url::{PeerUrl, UrlError};

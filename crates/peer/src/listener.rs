@@ -17,6 +17,7 @@ use crate::event::Event;
 use crate::frame::Salt;
 use crate::handshake::{Block, BlockError, BlockKind, HANDSHAKE_BYTES_MAX, Hello, Refusal, Versions};
 use crate::inbound::Accepted;
+use crate::request::encode_log_end;
 use crate::shared::{Purpose, Shared};
 use crate::stream::WriteHalf;
 use crate::warnings::Subject;
@@ -118,6 +119,14 @@ async fn handshake(
         BlockKind::Probe => {
             write_block(&mut write, version, BlockKind::ProbeResponse, &shared.probe_response().encode())
                 .await?;
+            write.shutdown().await?;
+            return Ok(None);
+        }
+        BlockKind::LogEnd => {
+            if let Some(log_end) = shared.log_end.get() {
+                write_block(&mut write, version, BlockKind::LogEndResponse, &encode_log_end(log_end()))
+                    .await?;
+            }
             write.shutdown().await?;
             return Ok(None);
         }

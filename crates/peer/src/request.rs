@@ -2,6 +2,10 @@
 
 use std::time::Duration;
 
+use folkmoot_core::types::{LogIndex, Term};
+use folkmoot_core::wal::LogPoint;
+
+use crate::codec::{Malformed, Reader};
 use crate::dial::{fetch, malformed};
 use crate::dial_error::DialError;
 use crate::handshake::{BlockKind, ClusterInfo, HANDSHAKE_BYTES_MAX, INFO_BYTES_MAX, ProbeResponse};
@@ -55,4 +59,21 @@ pub async fn probe(tls: &PeerTls, url: &str, within: Duration) -> Result<ProbeRe
     let response = BlockKind::ProbeResponse;
     let block = fetch(tls, &url, request, response, HANDSHAKE_BYTES_MAX, within).await?;
     ProbeResponse::decode(&block.body).map_err(|error| malformed(&url, error))
+}
+
+/// Requests the last log entry of the member that listens at a URL.
+pub async fn fetch_log_end(tls: &PeerTls, url: &str, within: Duration) -> Result<LogPoint, DialError> {
+    let url = PeerUrl::parse(url)?;
+    let block =
+        fetch(tls, &url, BlockKind::LogEnd, BlockKind::LogEndResponse, HANDSHAKE_BYTES_MAX, within).await?;
+    decode_log_end(&block.body).map_err(|error| malformed(&url, error))
+}
+
+pub(crate) fn encode_log_end(end: LogPoint) -> Vec<u8> {
+    [end.term.0.to_le_bytes(), end.index.0.to_le_bytes()].concat()
+}
+
+fn decode_log_end(body: &[u8]) -> Result<LogPoint, Malformed> {
+    let mut body = Reader::new(body);
+    Ok(LogPoint { term: Term(body.u64("term")?), index: LogIndex(body.u64("index")?) })
 }

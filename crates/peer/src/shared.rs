@@ -3,11 +3,12 @@
 //! The lock of [`State`] is held for short look-ups only: never across an await point, and never during a callback.
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use folkmoot_core::types::MemberId;
+use folkmoot_core::wal::LogPoint;
 use folkmoot_tls::Certificate;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
@@ -201,6 +202,7 @@ pub(crate) struct Shared {
     pub handshakes: PendingHandshakes,
     pub snapshots_sent: Semaphore,
     pub transfers: Transfers,
+    pub log_end: OnceLock<Box<dyn Fn() -> LogPoint + Send + Sync>>,
     unreachable: Mutex<BTreeSet<MemberId>>,
     unreachable_changed: Notify,
     on_event: Box<OnEvent>,
@@ -231,6 +233,7 @@ impl Shared {
             handshakes: PendingHandshakes::default(),
             snapshots_sent: Semaphore::new(config.snapshots_sent_at_once),
             transfers: Transfers::default(),
+            log_end: OnceLock::new(),
             unreachable: Mutex::default(),
             unreachable_changed: Notify::new(),
             on_event,

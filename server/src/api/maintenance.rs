@@ -205,6 +205,15 @@ impl maintenance_server::Maintenance for Maintenance {
             _ => snapshot::Format::Etcd,
         };
 
+        // A member that is cut off would replace a newer backup by old data.
+        self.node.read_index().await.map_err(|error| {
+            Status::failed_precondition(format!(
+                "folkmoot: no snapshot was taken, because this member cannot confirm that its data is current ({}): \
+                 use another member; to rescue this one's data, stop it and run `folkmoot snapshot save --data-dir`",
+                status(error).message()
+            ))
+        })?;
+
         let stream = snapshot::stream(&self.node, format).await?;
         let check = |state: &Auth, caller: &Caller| state.check(caller, &Call::Maintain);
         Ok(Response::new(while_permitted(&self.node, &caller_of(&request), stream, check)))

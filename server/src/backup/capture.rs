@@ -11,8 +11,8 @@ use folkmoot_core::node::is_restored_row;
 use folkmoot_storage::archive::RowSource;
 use ring::hmac;
 
-use super::Result;
 use super::envelope::Key;
+use super::{RestoreOrigin, RestoreSource, Result};
 
 /// Key in the family `meta` of a change file that replaces all leases and users.
 pub(super) const WHOLE: &[u8] = b"whole-tables";
@@ -36,15 +36,23 @@ pub(crate) fn begin_history(
     engine.write(&batch)
 }
 
-/// Returns the revision from which this cluster was forced, if that start could not compare it with any backups.
+/// Returns the revision from which this cluster was forced, if that start could not compare it with any backups. After a
+/// restore from a file, returns that file's revision, because the first start may have lacked `--backup-to`.
 pub(crate) fn unchecked_revision(view: &dyn RowSource) -> Result<Option<i64>> {
-    let row = view.meta()?.get(Family::Meta, FORCED)?;
+    let meta = view.meta()?;
+    let current = view.applied()?.revision;
+    let is_latest =
+        |origin: &RestoreOrigin| current.abs_diff(origin.bumped_revision) < RECOVERY_REVISION_BUMP / 2;
+    if let Some(origin) = RestoreOrigin::load(&meta)?.filter(is_latest) {
+        return Ok((origin.source == RestoreSource::File).then_some(origin.revision));
+    }
+
+    let row = meta.get(Family::Meta, FORCED)?;
     // The revision, if there is one, follows the random number.
     let bytes = row.and_then(|row| row.get(size_of::<u64>()..)?.first_chunk().copied());
 
     // The forced start has bumped the revision once. A later restore keeps the row and bumps the revision again, so a
     // distance of two bumps shows that the row is obsolete.
-    let current = view.applied()?.revision;
     let is_latest_recovery = |revision: &i64| current.abs_diff(*revision) < 2 * RECOVERY_REVISION_BUMP;
     Ok(bytes.map(i64::from_le_bytes).filter(is_latest_recovery))
 }

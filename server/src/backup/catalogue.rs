@@ -260,6 +260,13 @@ pub(crate) fn bump_above(histories: &[History], revision: i64) -> u64 {
     bump_min.next_multiple_of(RECOVERY_REVISION_BUMP)
 }
 
+/// Returns the highest revision in the backups of these histories.
+pub(crate) fn highest_revision(histories: &[History]) -> i64 {
+    let objects =
+        histories.iter().filter(|history| history.is_written()).flat_map(|history| &history.objects);
+    objects.map(|object| object.revision).filter(|revision| *revision <= REVISION_MAX).max().unwrap_or(0)
+}
+
 /// Returns the value of `--abandon-history` that covers exactly the backups in these histories, if there are any.
 ///
 /// It changes with each backup, whatever the clock of its writer.
@@ -525,7 +532,7 @@ impl History {
 
     /// Returns a full backup at or before `target`, and the change files that lead from it to `wanted`; `None` if one
     /// is missing. Follows the links backwards, which skips the files that a deposed leader has added.
-    fn chain_to(&self, mut wanted: Point, target: Target) -> Option<Vec<Object>> {
+    pub(super) fn chain_to(&self, mut wanted: Point, target: Target) -> Option<Vec<Object>> {
         let mut chain = Vec::new();
         for object in self.objects.iter().rev() {
             if object.point != wanted || (object.is_full() && !target.includes(object)) {

@@ -16,8 +16,11 @@ mod destination;
 mod envelope;
 #[cfg(feature = "s3")]
 mod http;
+mod loader;
 mod local_files;
+mod origin;
 mod provenance;
+mod replay;
 mod restore;
 mod revisions;
 #[cfg(feature = "s3")]
@@ -29,12 +32,14 @@ mod tests;
 
 pub(crate) use capture::{begin_history, marks, unchecked_revision};
 pub use catalogue::{Cluster, History, Object, Range, Target};
-pub(crate) use catalogue::{bump_above, consent};
+pub(crate) use catalogue::{bump_above, consent, highest_revision};
 pub(crate) use envelope::MAGIC as ENCRYPTED_MAGIC;
 pub(crate) use local_files::{CA_BUNDLE, KeyDigest, ca_bundle, check_key, check_outside};
+pub(crate) use origin::{RestoreOrigin, RestoreSource};
 pub use provenance::Provenance;
+pub use replay::Replay;
 pub use restore::{Plan, Repository};
-pub(crate) use revisions::{list_before_force, record_revision};
+pub(crate) use revisions::{list_before_recovery, record_revision};
 pub(crate) use schedule::{LastRound, Schedule, request, status};
 pub(crate) use standby::setup;
 
@@ -45,19 +50,21 @@ pub struct BackupError {
     reason: String,
     /// Set if the rows to save could not be read.
     damaged_part: Option<folkmoot_storage::DamagedPart>,
+    /// Whether the destination was overloaded or unreachable, which says nothing about the object.
+    is_outage: bool,
 }
 
 impl BackupError {
     /// Converts an error from archiving the member's own rows.
     fn of_own_rows(error: &folkmoot_storage::StorageError) -> Self {
-        Self { reason: error.to_string(), damaged_part: error.damaged_part() }
+        Self { reason: error.to_string(), damaged_part: error.damaged_part(), is_outage: false }
     }
 }
 
 macro_rules! from {
     ($($error:ty),*) => { $(impl From<$error> for BackupError {
         fn from(error: $error) -> Self {
-            Self { reason: error.to_string(), damaged_part: None }
+            Self { reason: error.to_string(), damaged_part: None, is_outage: false }
         }
     })* };
 }

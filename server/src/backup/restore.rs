@@ -1,29 +1,23 @@
 //! Reads the backups at a destination.
 
-use std::collections::BTreeMap;
+use std::cell::Cell;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
-use folkmoot_core::apply::meta::Applied;
-use folkmoot_core::auth::rows::has_head;
-use folkmoot_core::env::{Engine, Family, MemoryEngine, ScanStep, WriteBatch};
-use folkmoot_core::lease;
-use folkmoot_core::mvcc::copy::{Change, describes_history};
-use folkmoot_core::node::is_restored_row;
-use folkmoot_core::types::LeaseId;
-use folkmoot_storage::archive::{RestoreRow, Rewrite, RowSource as _, read_archive};
+use folkmoot_core::auth::{self, Auth};
+use folkmoot_core::env::{Engine, Family, ScanStep, WriteBatch};
+use folkmoot_core::mvcc::copy::Change;
+use folkmoot_storage::archive::{RestoreRow, Rewrite, read_archive};
 use folkmoot_storage::restore::RestoreOptions;
 use folkmoot_storage::{CreateOptions, DataDir, Origin, StorageError, store};
 use sha2::{Digest as _, Sha256};
 
-use super::capture::{WHOLE, puts};
+use super::capture::puts;
 use super::catalogue::bump_above;
-use super::destination::{self, Destination};
+use super::destination::{self, Destination, OUTAGE};
 use super::envelope::{self, Key};
-use super::{BackupError, History, Object, Provenance, Result, Target};
-
-/// Size at which restored rows are written.
-const BATCH_BYTES: usize = 4 << 20;
+use super::loader::Loader;
+use super::{BackupError, History, Object, Provenance, Replay, Result, Target};
 
 type Visit<'a> = dyn FnMut(Family, &[u8], &[u8]) -> Result<()> + 'a;
 
@@ -95,11 +89,8 @@ impl Repository {
         }
     }
 
-    /// Reads all of an object, and checks it. `progress` receives the size of each piece.
-    ///
-    /// # Errors
-    /// The destination fails, no key fits, or the object is damaged.
-    pub fn verify(&self, history: &History, object: &Object, progress: &dyn Fn(u64)) -> Result<()> {
+    /// Reads all of an object, and checks it on its own. `progress` receives the size of each piece.
+    pub(super) fn verify(&self, history: &History, object: &Object, progress: &dyn Fn(u64)) -> Result<()> {
         self.read(history, object, progress, &mut |family, key, row| {
             if family == Family::Rev {
                 Change::decode(key, row)?;
@@ -109,7 +100,7 @@ impl Repository {
     }
 
     /// Downloads and decodes an object, and calls `visit` for each row. Fails if its header does not match its name.
-    fn read(
+    pub(super) fn read(
         &self,
         history: &History,
         object: &Object,
@@ -117,8 +108,12 @@ impl Repository {
         visit: &mut Visit<'_>,
     ) -> Result<()> {
         let path = history.path(object);
+        // The decoders pass on only the text of an error.
+        let is_outage = Cell::new(false);
+        let on_error = |error: &io::Error| is_outage.set(error.kind() == OUTAGE);
         let read = || -> Result<()> {
-            let bytes = Counted { inner: self.destination.get(&path)?, progress };
+            let inner = self.destination.get(&path).inspect_err(on_error)?;
+            let bytes = Counted { inner, progress, on_error: &on_error };
             let content = envelope::open(bytes, &self.keys, &object.to_string())?;
             let header = read_archive(content, visit)?.header;
             if header.revision != object.revision || header.applied.index.0 != object.point.index {
@@ -126,7 +121,10 @@ impl Repository {
             }
             Ok(())
         };
-        read().map_err(|error| self.failed("load a backup", &path, error))
+        read().map_err(|error| BackupError {
+            is_outage: is_outage.get(),
+            ..self.failed("load a backup", &path, error)
+        })
     }
 
     /// Selects the objects that lead to a state.
@@ -145,18 +143,26 @@ impl Repository {
         }
 
         let history = histories.pop().ok_or_else(|| self.no_backups())?;
-        Ok(Plan { chain: history.chain(target)?, repository: self, history, target })
+        Ok(Plan {
+            chain: history.chain(target)?,
+            repository: self,
+            history,
+            target,
+            later_users: None,
+            warning: None,
+        })
     }
 }
 
 struct Counted<'a> {
     inner: Box<dyn Read + 'a>,
     progress: &'a dyn Fn(u64),
+    on_error: &'a dyn Fn(&io::Error),
 }
 
 impl Read for Counted<'_> {
     fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
-        let count = self.inner.read(bytes)?;
+        let count = self.inner.read(bytes).inspect_err(self.on_error)?;
         (self.progress)(count as u64);
         Ok(count)
     }
@@ -168,9 +174,38 @@ pub struct Plan {
     history: History,
     chain: Vec<Object>,
     target: Target,
+    /// The users at the end of the history, if the target lies before that.
+    later_users: Option<Auth>,
+    warning: Option<String>,
 }
 
 impl Plan {
+    /// Makes the restore leave out the access that was taken away later in the history. Reads the newest state for that.
+    ///
+    /// # Errors
+    /// The destination fails. A damaged backup is no error, because it may be the reason for an earlier target.
+    pub fn apply_later_revocations(&mut self) -> Result<()> {
+        // The plan's history ends early if the URL names one object.
+        let history = self.repository.list()?.into_iter().find(|history| history.name == self.history.name);
+        let history = history.unwrap_or_default();
+        let reached = self.chain.iter().rfind(|object| self.target.includes(object));
+        let is_later = |index: u64| reached.is_none_or(|reached| reached.point.index < index);
+        let Some(newest) = history.newest_restorable().filter(|newest| is_later(newest.point.index)) else {
+            return Ok(());
+        };
+
+        let (latest, failure) = Replay::new(&self.repository, &history).latest_users(&newest);
+        self.later_users = latest.filter(|(index, _)| is_later(*index)).map(|(_, users)| users);
+        if let Some(error) = failure {
+            if error.is_outage {
+                return Err(error);
+            }
+            self.warning =
+                Some(format!("repeat the revocations of users and tokens from this backup on: {error}"));
+        }
+        Ok(())
+    }
+
     /// Returns the bump that takes the restored revision above all that the destination has seen, in any history.
     ///
     /// All members get the same result, until the restored cluster has begun its own history.
@@ -195,17 +230,20 @@ impl Plan {
         if cuts_an_object && let Target::Revision(cut) | Target::Time(cut) = self.target {
             digest.update(cut.to_be_bytes());
         }
+        if let Some(users) = &self.later_users {
+            digest.update(users.revision().to_be_bytes());
+        }
         digest.finalize().into()
     }
 
-    /// Creates a member with the state at the target, and returns the size and origin of its rows.
+    /// Creates a member with the state at the target, and returns the size and origin of its rows, with warnings.
     /// Nothing is left after an error.
     pub(crate) fn restore(
         &self,
         dir: &Path,
         options: RestoreOptions,
         rewrite: &mut Rewrite<'_>,
-    ) -> Result<(u64, Provenance)> {
+    ) -> Result<(u64, Provenance, Vec<String>)> {
         DataDir::check_vacant(dir)?;
         let RestoreOptions { identity, engine, wal_dir } = options;
         let options = CreateOptions { identity, origin: Origin::Backup, wal_dir };
@@ -213,8 +251,9 @@ impl Plan {
         let mut loaded = Ok(Default::default());
         let created = store::create(dir, options, engine, |engine| {
             loaded = self.load(engine).and_then(|provenance| {
+                let warnings = self.revoke(engine)?;
                 rewrite_rows(engine, rewrite)?;
-                Ok((engine.usage().live_bytes, provenance))
+                Ok((engine.usage().live_bytes, provenance, warnings))
             });
             match &loaded {
                 Ok(_) => Ok(()),
@@ -230,14 +269,7 @@ impl Plan {
 
     /// Writes the state at the target into an empty engine, without the members and alarms of the old cluster.
     fn load(&self, engine: &dyn Engine) -> Result<Provenance> {
-        let mut loader = Loader {
-            plan: self,
-            engine,
-            leased: BTreeMap::new(),
-            later: MemoryEngine::new(),
-            provenance: Provenance::default(),
-        };
-
+        let mut loader = Loader::new(&self.repository, &self.history, self.target, engine);
         let mut applied = loader.full(&self.chain[0])?;
         for (previous, object) in self.chain.iter().zip(&self.chain[1..]) {
             loader.changes(previous, object, &mut applied)?;
@@ -248,14 +280,7 @@ impl Plan {
         }
 
         let mut batch = WriteBatch::new();
-        // A file that ends after the target contributes keys, but no leases. Add the leases that those keys need.
-        for id in loader.leased.into_values().flatten().map(lease::rows::key) {
-            if engine.get(Family::Lease, &id)?.is_none() {
-                // A lease that began and ended between two change files is in neither.
-                let row = loader.later.get(Family::Lease, &id)?;
-                batch.put(Family::Lease, &id, &row.unwrap_or_else(|| lease::rows::substitute().into()));
-            }
-        }
+        let provenance = loader.finish(&mut batch)?;
         applied.write(&mut batch);
         engine.write(&batch)?;
 
@@ -268,8 +293,25 @@ impl Plan {
             cluster_id: Some(applied.cluster_id.0),
             revision: applied.revision,
             as_of_ms,
-            ..loader.provenance
+            ..provenance
         })
+    }
+
+    /// Applies the later revocations to the loaded users, and returns a warning for each.
+    fn revoke(&self, engine: &dyn Engine) -> Result<Vec<String>> {
+        let mut warnings = Vec::from_iter(self.warning.clone());
+        let Some(later) = &self.later_users else { return Ok(warnings) };
+
+        // A new row would hide that these users have lost theirs.
+        auth::rows::check_complete(engine)?;
+        let restored = auth::rows::load(engine)?;
+        let (users, revocations) = restored.with_revocations_of(later);
+        let mut batch = WriteBatch::new();
+        auth::rows::put_changes(&restored, &users, &mut batch);
+        engine.write(&batch)?;
+
+        warnings.extend(revocations.iter().map(|what| format!("{what} later, which still applies")));
+        Ok(warnings)
     }
 }
 
@@ -289,157 +331,4 @@ fn rewrite_rows(engine: &dyn Engine, rewrite: &mut Rewrite<'_>) -> Result<()> {
     }
     rewrite(RestoreRow::End, &mut batch)?;
     Ok(engine.write(&batch)?)
-}
-
-struct Loader<'a> {
-    plan: &'a Plan,
-    engine: &'a dyn Engine,
-    /// The keys that were restored from files which end after the target, with their leases.
-    leased: BTreeMap<Vec<u8>, Option<LeaseId>>,
-    /// The leases in those files.
-    later: MemoryEngine,
-    provenance: Provenance,
-}
-
-fn write_if_large(engine: &dyn Engine, batch: &mut WriteBatch) -> Result<()> {
-    if batch.size_bytes() >= BATCH_BYTES {
-        engine.write(batch)?;
-        batch.clear();
-    }
-    Ok(())
-}
-
-impl Loader<'_> {
-    /// Loads a full backup without the members and alarms of its cluster. Returns its applied position.
-    fn full(&mut self, object: &Object) -> Result<Applied> {
-        let mut batch = WriteBatch::new();
-        let ignore_progress = |_bytes: u64| {};
-        let Plan { repository, history, .. } = &self.plan;
-        repository.read(history, object, &ignore_progress, &mut |family, key, row| {
-            self.provenance.add_row(family, key, row);
-            if family != Family::Sys || is_restored_row(key) {
-                batch.put(family, key, row);
-            }
-            write_if_large(self.engine, &mut batch)
-        })?;
-        self.engine.write(&batch)?;
-        Ok(Applied::load(self.engine)?.ok_or("backup has no applied position")?)
-    }
-
-    /// Applies the change file `object` up to the target, and advances `applied`. `previous` precedes it in the chain.
-    /// Its keys are applied revision by revision, its leases and users only if the target includes the whole file.
-    fn changes(&mut self, previous: &Object, object: &Object, applied: &mut Applied) -> Result<()> {
-        let target = self.plan.target;
-        let is_whole_file = target.includes(object);
-
-        let mut is_past_target = false;
-        let mut batch = WriteBatch::new();
-        let mut tables = WriteBatch::new();
-        let mut meta_rows = WriteBatch::new();
-        let mut scratch = Vec::new();
-        // Write the revisions as they arrive, and collect the other rows for later. `drop` ignores the progress.
-        self.plan.repository.read(&self.plan.history, object, &drop, &mut |family, key, row| {
-            if family != Family::Rev {
-                let rows = if family == Family::Meta { &mut meta_rows } else { &mut tables };
-                rows.put(family, key, row);
-                return Ok(());
-            }
-
-            let change = Change::decode(key, row)?;
-            if is_past_target {
-                return Ok(());
-            }
-
-            let begins_revision = change.revision() != applied.revision;
-            if begins_revision {
-                if change.revision() - 1 != applied.revision {
-                    return Err(format!("revisions are missing after {}", applied.revision).into());
-                }
-                if !is_whole_file && is_after(&change, previous, target)? {
-                    is_past_target = true;
-                    return Ok(());
-                }
-                applied.revision += 1;
-            }
-
-            change.write(&mut batch, &mut scratch);
-            self.provenance.add_change(&change);
-            if !is_whole_file {
-                self.leased.insert(change.key().to_vec(), change.lease());
-            }
-            write_if_large(self.engine, &mut batch)
-        })?;
-
-        // The file's meta rows hold the applied position at its end.
-        let meta = MemoryEngine::new();
-        meta.write(&meta_rows)?;
-        let end = meta.applied()?;
-        let is_complete = applied.revision == object.revision && end.revision == object.revision;
-        if !is_past_target && !is_complete {
-            return Err(format!("change file lacks its last revisions; name={object}").into());
-        }
-
-        if is_whole_file {
-            *applied = end;
-            let replaces_all_tables = meta.get(Family::Meta, WHOLE)?.is_some();
-            if replaces_all_tables {
-                self.delete_tables(&mut batch)?;
-            }
-            change_tables(&tables, &mut batch);
-            for (family, key, row) in puts(&meta_rows).filter(|(_, key, _)| describes_history(key)) {
-                batch.put(family, key, row);
-            }
-        } else {
-            // The leases and users of this file are those after the target. Keep them aside, without the deletions, for
-            // restored keys whose lease is missing.
-            let mut granted = WriteBatch::new();
-            for (family, key, row) in puts(&tables).filter(|(.., row)| !row.is_empty()) {
-                granted.put(family, key, row);
-            }
-            self.later.write(&granted)?;
-        }
-
-        // A member can save its tables before the scrub has found their damage. The store would then be open to all.
-        let had_users = has_head(self.engine)?;
-        self.engine.write(&batch)?;
-        if had_users && !has_head(self.engine)? {
-            let advice = "restore a time or a revision before it";
-            return Err(format!(
-                "change file is from a member that had lost its users: {advice}; name={object}"
-            )
-            .into());
-        }
-        Ok(())
-    }
-
-    /// Adds the deletion of all leases, users and roles, and of the format, to `batch`.
-    fn delete_tables(&self, batch: &mut WriteBatch) -> Result<()> {
-        for family in [Family::Lease, Family::Sys] {
-            self.engine.scan(family, &[], None, &mut |key, _| {
-                batch.delete(family, key);
-                ScanStep::Next
-            })?;
-        }
-        Ok(())
-    }
-}
-
-/// Adds the rows of leases and users in a change file to `batch`. An empty row is a deletion.
-fn change_tables(rows: &WriteBatch, batch: &mut WriteBatch) {
-    for (family, key, row) in puts(rows) {
-        if row.is_empty() { batch.delete(family, key) } else { batch.put(family, key, row) }
-    }
-}
-
-/// Returns whether the revision that begins with `first` is after the target. It follows the object `previous`. Fails
-/// for a revision without a time, unless `previous` has already reached the target time.
-fn is_after(first: &Change<'_>, previous: &Object, target: Target) -> Result<bool> {
-    Ok(match target {
-        Target::Newest => false,
-        Target::Revision(revision) => first.revision() > revision,
-        Target::Time(time_ms) if first.time_ms().is_none() && previous.time_ms < time_ms => {
-            return Err(format!("revision {} has no time, use --rev", first.revision()).into());
-        }
-        Target::Time(time_ms) => first.time_ms().is_none_or(|write_ms| write_ms.cast_signed() > time_ms),
-    })
 }

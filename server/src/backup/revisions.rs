@@ -10,31 +10,24 @@ use folkmoot_core::limits::RECOVERY_REVISION_BUMP;
 
 use super::catalogue::REVISION_PREFIX;
 use super::schedule::in_time;
-use super::{History, Repository};
+use super::{History, Repository, Result};
 use crate::config::Backups;
 
-/// Longest delay of a forced start.
+/// Longest delay of the first start after a recovery.
 const LIST_TIME_MAX: Duration = Duration::from_secs(15);
 /// Longest delay of any start.
 const RECORD_TIME_MAX: Duration = Duration::from_secs(5);
 /// Records are rounded down to this, so that restarts add no objects. The margin of `bump_above` is five times as large.
 const RECORD_STEP: i64 = RECOVERY_REVISION_BUMP.cast_signed() / 10;
 
-/// Returns the histories that a forced start must respect. A destination that fails has none, and causes a warning.
-pub(crate) fn list_before_force(settings: &Backups) -> Vec<History> {
+/// Returns the histories that the first start of a forced or restored member must respect.
+pub(crate) fn list_before_recovery(settings: &Backups) -> Result<Vec<History>> {
     if settings.to.is_empty() {
-        return Vec::new();
+        return Ok(Vec::new());
     }
 
     let url = settings.to.clone();
-    in_time(LIST_TIME_MAX, move || Repository::new(&url, &[])?.list()).unwrap_or_else(|error| {
-        tracing::warn!(
-            %error,
-            "cannot read the revisions at --backup-to: the backups may have writes that this member lacks, and \
-             fencing tokens of an earlier recovery may repeat"
-        );
-        Vec::new()
-    })
+    in_time(LIST_TIME_MAX, move || Repository::new(&url, &[])?.list())
 }
 
 /// Stores `revision`, rounded down to [`RECORD_STEP`], as an empty object at the destination. Logs a failure.
@@ -49,7 +42,7 @@ pub(crate) fn record_revision(settings: &Backups, revision: i64) {
     let name = format!("{REVISION_PREFIX}{:012}", revision - revision % RECORD_STEP);
     let recorded = in_time(RECORD_TIME_MAX, move || {
         let destination = Repository::new(&url, &[])?.destination;
-        let exists = || destination.get(&name).is_ok();
+        let exists = || destination.check_exists(&name).is_ok();
         // The upload can collide with that of another member.
         if !exists()
             && let Err(error) = destination.put(&name, &mut io::empty(), 0)

@@ -115,7 +115,7 @@ impl CoreThread {
                 self.explain_unhealthy();
 
                 let (term, leader_log_end) = self.node.term_and_leader_log_end();
-                self.published.set_raft_position(term, leader_log_end);
+                self.published.set_raft_position(term, leader_log_end, self.node.log_end());
                 if self.node.is_outvoted() && !self.published.corrupt() {
                     self.damage.found_outvoted();
                 }

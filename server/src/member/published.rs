@@ -7,6 +7,7 @@ use std::time::Instant;
 use folkmoot_core::cluster::{Alarm, Member};
 use folkmoot_core::node::{ClusterSpace, OutOfService, Status, StatusCounts};
 use folkmoot_core::types::{LogIndex, MemberId, Term};
+use folkmoot_core::wal::LogPoint;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 
@@ -41,6 +42,8 @@ pub struct RaftPosition {
     pub leader_log_end: Option<LogIndex>,
     /// An applied index whose member table is published.
     pub applied: u64,
+    /// The last entry of the log.
+    pub log_end: LogPoint,
 }
 
 /// The member's status. The core thread writes most fields, the storage thread sets the engine size, and the disk
@@ -204,8 +207,8 @@ impl Published {
     }
 
     /// Updates [`Self::raft_position`]. The core thread calls it before it sends the messages of a drain.
-    pub fn set_raft_position(&self, term: Term, leader_log_end: Option<LogIndex>) {
-        *self.raft_position.lock() = RaftPosition { term, leader_log_end, applied: self.applied() };
+    pub fn set_raft_position(&self, term: Term, leader_log_end: Option<LogIndex>, log_end: LogPoint) {
+        *self.raft_position.lock() = RaftPosition { term, leader_log_end, applied: self.applied(), log_end };
     }
 
     /// Returns the position on which a member without its log relies.

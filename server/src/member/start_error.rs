@@ -73,6 +73,9 @@ pub enum StartError {
         /// The file that records the finding.
         marker: PathBuf,
     },
+    /// The first start of a restored member would hide writes or repeat revisions that the backups have.
+    #[error("refused the first start of this restored member: {0}")]
+    Restored(String),
     /// `--force-new-cluster` would do harm.
     #[error("refused --force-new-cluster: {0}")]
     Force(String),

@@ -21,7 +21,7 @@ use folkmoot_storage::{CreateOptions, DataDir, Origin, StorageError, store};
 use sha2::{Digest as _, Sha256};
 
 use super::source::Source;
-use crate::backup::{BackupError, Plan, Provenance};
+use crate::backup::{BackupError, Plan, Provenance, RestoreOrigin, RestoreSource};
 use crate::config::{Config, ConfigError, QUOTA_BYTES_DEFAULT, identity};
 use crate::version::CLUSTER_VERSION;
 
@@ -108,7 +108,13 @@ pub fn restore_from(
     changes: RestoreChanges,
     follow: impl FnOnce(&mut Import<'_>) -> Result<(), String>,
 ) -> Result<Restored, RestoreError> {
-    create(config, changes, source.cluster_id, source.sha256, |options, rewrite| {
+    let input = Input {
+        source: RestoreSource::File,
+        is_from_etcd: source.header.is_none(),
+        kept_id: source.cluster_id,
+        sha256: source.sha256,
+    };
+    create(config, changes, input, |options, rewrite| {
         let mut warnings = source.warnings.clone();
         let is_archive = source.header.is_some();
         if is_archive {
@@ -126,19 +132,29 @@ pub fn restore_from(
 
 /// As [`restore`], from scheduled backups. Must not run on an asynchronous runtime.
 pub fn restore_plan(plan: &Plan, config: &Config, changes: RestoreChanges) -> Result<Restored, RestoreError> {
-    create(config, changes, None, plan.digest(), |options, rewrite| {
-        let (bytes, provenance) = plan.restore(&config.data_dir, options, rewrite)?;
-        Ok(Filled { bytes, provenance, left_behind: &[], warnings: Vec::new() })
+    let input =
+        Input { source: RestoreSource::Backups, is_from_etcd: false, kept_id: None, sha256: plan.digest() };
+    create(config, changes, input, |options, rewrite| {
+        let (bytes, provenance, warnings) = plan.restore(&config.data_dir, options, rewrite)?;
+        Ok(Filled { bytes, provenance, left_behind: &[], warnings })
     })
 }
 
-/// Creates the member. `sha256` identifies its data. `fill` writes the data. With `kept_id`, the new cluster continues
-/// the one with that id, and its logins stay valid.
+/// Describes the data of a restore.
+struct Input {
+    source: RestoreSource,
+    is_from_etcd: bool,
+    /// If set, the new cluster continues the one with this id, and its logins stay valid.
+    kept_id: Option<u64>,
+    /// Identifies the data.
+    sha256: [u8; 32],
+}
+
+/// Creates the member. `fill` writes the data.
 fn create(
     config: &Config,
     changes: RestoreChanges,
-    kept_id: Option<u64>,
-    sha256: [u8; 32],
+    Input { source, is_from_etcd, kept_id, sha256 }: Input,
     fill: impl FnOnce(RestoreOptions, &mut Rewrite<'_>) -> Result<Filled, RestoreError>,
 ) -> Result<Restored, RestoreError> {
     let initial = config.validate()?.initial_cluster()?;
@@ -173,7 +189,11 @@ fn create(
         RestoreRow::End => {
             let mut before =
                 Applied::load(&kept_rows).map_err(|error| error.to_string())?.ok_or("no applied position")?;
+            let index = if is_from_etcd { u64::MAX } else { before.index.0 };
+            let unbumped = before.revision;
             revision = before.bump_revision(changes.revision_bump).ok_or("revision bump is too large")?;
+            RestoreOrigin { source, revision: unbumped, index, bumped_revision: revision }.put(batch);
+
             let members = cluster.members.clone();
             let format = rows::restored_entry_format(&kept_rows).map_err(|error| error.to_string())?;
             bootstrap_restored(

@@ -5,7 +5,8 @@ use std::io::{BufReader, Read as _, Seek as _};
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
-use folkmoot_core::env::Family;
+use folkmoot_core::auth::rows::{end_logins, is_auth_row};
+use folkmoot_core::env::{Engine as _, Family, MemoryEngine, WriteBatch};
 use folkmoot_core::mvcc::builder::KeyCounter;
 use folkmoot_core::node::is_restored_row;
 use folkmoot_storage::archive::{self, ArchiveHeader};
@@ -50,6 +51,8 @@ pub struct Source {
     pub provenance: Provenance,
     /// Findings that do not prevent its use.
     pub warnings: Vec<String>,
+    /// The reason why only a restore with `--drop-auth` accepts it, if so.
+    pub auth_fault: Option<String>,
     /// Whether it has the fence of a move.
     pub is_fenced: bool,
     /// Grows with each change of etcd's users and roles; 0 for an archive.
@@ -123,6 +126,7 @@ impl Source {
             version: import.storage_version,
             cluster_id: None,
             warnings: Vec::new(),
+            auth_fault: None,
             is_fenced: import.is_fenced,
             etcd_auth_revision: import.auth.revision,
             consistent_index: import.consistent_index,
@@ -134,10 +138,14 @@ impl Source {
         let mut keys = KeyCounter::default();
         let mut provenance = Provenance::default();
         let mut is_whole_store = false;
+        let mut users = WriteBatch::new();
 
         let summary = archive::read_archive(BufReader::new(&file), |family, key, row| {
             if family == Family::Idx {
                 keys.add(key, row);
+            }
+            if family == Family::Sys && is_auth_row(key) {
+                users.put(family, key, row);
             }
             provenance.add_row(family, key, row);
             is_whole_store |= family == Family::Idx || (family == Family::Sys && !is_restored_row(key));
@@ -164,6 +172,7 @@ impl Source {
             version: ETCD_VERSION.into(),
             cluster_id: None,
             warnings: Vec::new(),
+            auth_fault: auth_fault(&users),
             is_fenced: false,
             etcd_auth_revision: 0,
             consistent_index: 0,
@@ -227,6 +236,14 @@ impl Source {
         source.warnings.push(format!("the last writes may be missing: {finding}"));
         Ok(source)
     }
+}
+
+/// Returns why a restore would refuse these rows of users and roles, if so.
+fn auth_fault(users: &WriteBatch) -> Option<String> {
+    let engine = MemoryEngine::new();
+    let checked =
+        engine.write(users).map_err(Into::into).and_then(|()| end_logins(&engine, &mut WriteBatch::new()));
+    checked.err().map(|error| error.to_string())
 }
 
 fn modified_ms(file: &File) -> Option<i64> {

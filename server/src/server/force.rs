@@ -1,7 +1,7 @@
 //! Decides whether `--force-new-cluster` acts at this start.
 //!
 //! The flag acts only if the previous start did not have it, and only if the cluster cannot continue without it.
-//! It drops writes that the backups have only with `--abandon-history`.
+//! It drops no writes of a survivor that still runs, and writes that the backups have only with `--abandon-history`.
 
 use std::time::{Duration, Instant};
 
@@ -13,16 +13,18 @@ use folkmoot_core::limits::RECOVERY_REVISION_BUMP;
 use folkmoot_core::mvcc::Rows;
 use folkmoot_core::node::force_new_cluster;
 use folkmoot_core::types::MemberId;
-use folkmoot_peer::{ClusterInfo, DialError, PeerTls};
+use folkmoot_peer::{ClusterInfo, DialError, PeerTls, fetch_log_end, probe};
 use folkmoot_storage::{CheckedStore, DirIdentity, Marker};
+use futures_util::future::join_all;
 
 use super::bootstrap::check_not_behind;
-use crate::backup::{BackupError, History, bump_above, list_before_force, marks, unchecked_revision};
+use crate::backup::{BackupError, History, bump_above, list_before_recovery, marks, unchecked_revision};
 use crate::config::{Config, InitialCluster, Settings};
 use crate::member::{StartError, peer};
 
 /// Pause between two queries of the other members.
 const PAUSE: Duration = Duration::from_millis(200);
+const RESPONSE_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// The changes of a forced start.
 pub struct Forced {
@@ -62,8 +64,16 @@ pub fn plan(
     let me = store.dir().identity();
     let mut state = store.replay()?;
     check_majority_is_lost(config, tls, me, &state.members)?;
+    check_no_survivor_is_ahead(tls, store, &state.members)?;
 
-    let histories = list_before_force(&config.backups);
+    let histories = list_before_recovery(&config.backups).unwrap_or_else(|error| {
+        tracing::warn!(
+            %error,
+            "cannot read the revisions at --backup-to: the backups may have writes that this member lacks, and \
+             fencing tokens of an earlier recovery may repeat"
+        );
+        Vec::new()
+    });
     // A member with data needs no valid initial cluster.
     let cluster = settings
         .initial_cluster()
@@ -145,6 +155,36 @@ fn check_majority_is_lost(
         }
         // A minority still reports a leader. Query again until that report ends or the deadline passes.
         std::thread::sleep(PAUSE);
+    }
+}
+
+/// Fails if another running member has a log that Raft would prefer in an election.
+fn check_no_survivor_is_ahead(
+    tls: &PeerTls,
+    store: &CheckedStore,
+    members: &[Member],
+) -> Result<(), StartError> {
+    let me = store.dir().identity();
+    let others = members.iter().filter(|member| member.id != me.member_id);
+    let urls = others.flat_map(|member| member.peer_urls.iter().map(move |url| (member, url)));
+    let requests = urls.map(async |(member, url)| {
+        let identity = probe(tls, url, RESPONSE_TIME_MAX).await.ok()?;
+        let is_survivor = identity.cluster_id == me.cluster_id && identity.member == member.id;
+        let end = fetch_log_end(tls, url, RESPONSE_TIME_MAX).await.ok().filter(|_| is_survivor)?;
+        Some((end.term, end.index, &member.name))
+    });
+    let ends = peer::block_on(join_all(Vec::from_iter(requests))).map_err(StartError::Thread)?;
+
+    let own = store.recovered().last();
+    match ends.into_iter().flatten().max() {
+        Some((term, index, name)) if (term, index) > (own.term, own.index) => {
+            Err(StartError::Force(format!(
+                "{name} has log entries that this member lacks, which may be acknowledged writes: force {name} instead; \
+             only if its data is unusable, stop it and repeat this start; index={} own_index={}",
+                index.0, own.index.0
+            )))
+        }
+        _ => Ok(()),
     }
 }
 

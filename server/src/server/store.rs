@@ -132,6 +132,7 @@ pub fn open(
 
     let disks = KnownDisks::read(&checked)?;
     disks.check_unknown(&checked, tls)?;
+    bootstrap::check_restored(settings, tls, &checked)?;
     let is_new = !has_data || new_member.is_some();
     let forced = super::force::plan(settings, tls, &checked, is_new)?;
 

@@ -240,7 +240,7 @@ def test_damaged_and_missing_files_are_refused(site, url):
     for flag in "--rev=5", "--rev=0", "--at=2001-01-01T00:00Z", "--at=2999-01-01T00:00Z":
         assert "revisions 1 to 4" in refused(site, url, flag)
     assert "not encrypted" in refused(site, url, key_file(site, "a"))
-    first, second, _ = files(site, "changes")
+    first, second, third = files(site, "changes")
     for path in files(site, "full")[0], second:
         good = path.read_bytes()
         for bad in b"", good[:-1], good[:99] + bytes([good[99] ^ 1]) + good[100:], first.read_bytes():
@@ -249,6 +249,15 @@ def test_damaged_and_missing_files_are_refused(site, url):
         path.write_bytes(good)
     second.unlink()
     assert "revisions 1 to 2" in refused(site, url) and "missing" in site.run("backup", "verify", url, fails=True)
+
+    # Each file is intact, and the names have no gap.
+    words, lost = third.name.split("-"), second.name.split("-")
+    words[1], words[4] = lost[1], lost[4]
+    bridge = third.rename(third.with_name("-".join(words)))
+    for output in refused(site, url), site.run("backup", "verify", url, fails=True):
+        assert "revisions are missing after 2" in output
+    bridge.rename(third)
+
     member.start("--backup-to", url, OFTEN)
     saved(site, url, 4)
 

@@ -125,6 +125,7 @@ def test_a_restore_refuses_the_changes_of_a_member_that_has_lost_all_users(site)
     saved(site, url, member.start().put("later", "value"))
     member.stop()
     assert "had lost its users" in site.run("backup", "restore", url, *site.member().identity(), fails=True)
+    assert "had lost its users" in site.run("backup", "verify", url, fails=True)
 
 
 def test_a_damaged_leader_sends_its_first_snapshot_after_the_damage_has_ended(site):

@@ -8,6 +8,7 @@ import io
 import json
 import lzma
 import random
+import re
 import shutil
 import signal
 import sqlite3
@@ -19,8 +20,9 @@ import zipfile
 import zlib
 
 import pytest
-from harness import FOLKMOOT
+from harness import FOLKMOOT, start_all, until
 from test_backups import RARELY, files, histories, key_file, restored
+from test_inspect import expect
 from test_migration import PLAIN, QUICK, database, programs, row, save, signed
 
 BUMP = 10**9
@@ -242,15 +244,119 @@ def test_a_forced_member_warns_and_serves_without_its_destination(site):
     assert "cannot read the revisions" in member.latest_log() and "cannot record the revision" in member.latest_log()
 
 
-def test_the_second_restore_of_one_file_warns_of_repeated_tokens(site, url):
-    site.member().start().run("snapshot", "save", "one.db")
-    for is_repeat in False, True:
-        member = site.member()
-        site.run("snapshot", "restore", "one.db", *member.identity())
-        member.start("--backup-to", url).put("k", "v")
+def refusal(member):
+    assert not member.launch().comes_up()
+    return member.latest_log().splitlines()[-1]
+
+
+@pytest.mark.parametrize("name", ["folkmoot", "etcdutl"])
+def test_a_restored_file_neither_hides_later_backups_nor_repeats_a_token(site, url, name):
+    flags = ["--backup-to", url]
+    member = site.member(flags=flags).start()
+    member.run("snapshot", "save", "one.db")
+
+    def restore(*words):
+        shutil.rmtree(member.data_dir)
+        site.run("snapshot", "restore", "one.db", *member.identity(), *words, program=site.link(name))
+
+    for _ in range(2):
+        token = member.put("later", "write")
         member.run("backup", "now")
         member.stop()
-        assert ("fencing tokens may repeat" in member.latest_log()) == is_repeat
+        member.flags = flags
+        restore()
+        advice = refusal(member)
+        assert "folkmoot backup restore" in advice
+
+        member.flags = [*flags, re.search(r"--abandon-history=[\w.-]+", advice)[0]]
+        if bump := re.search(r"--bump-revision \d+ --mark-compacted", advice):
+            assert "fencing tokens would go back" in refusal(member)
+            restore(*bump[0].split())
+        assert not member.start().keys()
+        assert member.put("k", "v") > token
+
+
+def test_a_member_of_a_restored_cluster_may_start_after_its_first_backup(site, url):
+    site.member().start().run("snapshot", "save", "one.db")
+    *early, late = members = site.cluster(flags=["--backup-to", url])
+    for member in members:
+        site.run("snapshot", "restore", "one.db", *member.identity())
+    start_all(early)[0].put("k", "v")
+    early[0].run("backup", "now")
+
+    assert late.start().keys() == early[0].keys()
+
+
+def test_a_restored_file_that_first_served_without_its_backups_reports_them(site, url):
+    member = site.member().start("--backup-to", url)
+    member.run("snapshot", "save", "one.db")
+    member.put("later", "write")
+    member.run("backup", "now")
+    member.stop()
+    shutil.rmtree(member.data_dir)
+    site.run("snapshot", "restore", "one.db", *member.identity())
+
+    member.start().stop()
+    expect(member.start("--backup-to", url), "degraded", "backup-fails")
+
+
+def test_access_that_was_revoked_after_the_restored_revision_stays_revoked(site, url):
+    member = site.member().start("--backup-to", url, RARELY, env={"ETCD_ROOT_PASSWORD": "r"})
+    site.env["ETCDCTL_USER"] = "root:r"
+    for line in "role add all", "role add narrow", "role grant-permission all read k", "role grant-permission narrow read k":
+        member.run(*line.split())
+    roles = {"deleted": "all", "rotated": "all", "demoted": "all", "narrowed": "narrow", "kept": "all"}
+    for user, role in roles.items():
+        member.run("user", "add", f"{user}:old")
+        member.run("user", "grant-role", user, role)
+    revoked = [f"{user}:old" for user in roles if user != "kept"]
+    revoked.append("token:" + member.run("token", "create", "ci", "--role=all").split()[0])
+    revision = json.loads(member.run("put", "k", "v", "-w=json"))["header"]["revision"]
+    member.run("backup", "now")
+
+    member.run("put", "later", "v")
+    for line in "user delete deleted", "user revoke-role demoted all", "role revoke-permission narrow k", "token revoke ci":
+        member.run(*line.split())
+    login = member.call("auth/authenticate", name="root", password="r")["token"]
+    member.call("auth/user/changepw", login, name="rotated", password="new")
+    member.run("backup", "now")
+    member.stop()
+
+    copy = site.member()
+    warnings = document(site, "backup", "restore", url, "--rev", revision, *copy.identity())["warnings"]
+    assert len(warnings) == len(revoked), warnings
+    copy.start()
+    for user in revoked:
+        copy.run("get", "k", "--user", user, fails=True)
+    for user in "kept:old", "rotated:new":
+        assert "v" in copy.run("get", "k", "--user", user)
+
+    undone = restored(site, url, "--rev", revision, "--undo-revocations")
+    assert all("v" in undone.run("get", "k", "--user", user) for user in revoked)
+
+
+def test_a_member_without_a_quorum_leaves_a_newer_snapshot_alone(site):
+    first, *others = start_all(site.cluster(flags=QUICK))
+    first.run("snapshot", "save", "one.db")
+    saved = (site.folder / "one.db").read_bytes()
+    for member in others:
+        member.kill()
+
+    assert "--data-dir" in first.run("snapshot", "save", "one.db", fails=True)
+    assert (site.folder / "one.db").read_bytes() == saved
+
+
+def test_a_survivor_is_not_forced_while_another_has_more(site):
+    behind, ahead, *lost = start_all(site.cluster(5, flags=QUICK))
+    behind.kill()
+    until(lambda: ahead.put("acknowledged", "write"))
+    for member in lost:
+        member.kill()
+
+    assert not behind.launch("--force-new-cluster").comes_up()
+    assert f"force {ahead.name} instead" in behind.latest_log()
+    ahead.kill()
+    assert ahead.start("--force-new-cluster").keys()
 
 
 @pytest.mark.parametrize("interval", ["1h", "0"])

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use clap::{Arg, Args, Subcommand};
-use folkmoot_server::backup::{BackupError, History, Object, Plan, Range, Repository, Target};
+use folkmoot_server::backup::{BackupError, History, Object, Plan, Range, Replay, Repository, Target};
 use folkmoot_server::{Config, RECOVERY_REVISION_BUMP, RestoreChanges, Restored};
 use serde_json::{Value, json};
 
@@ -42,7 +42,7 @@ Examples:
   folkmoot backup now
   folkmoot backup now --endpoints 10.0.0.5:2379    any member")]
     Now,
-    /// Read all backups at a destination, and check that none is damaged or missing
+    /// Read all backups at a destination, and check that a restore would accept each of them
     #[command(after_help = "\
 Examples:
   folkmoot backup verify file:///var/backups/folkmoot
@@ -58,7 +58,7 @@ Examples:
     ///
     /// Restores the newest state, or that of --at or --rev. The revision continues above all histories at the
     /// destination, so that fencing tokens keep growing and watchers reload. Under the name etcdctl, the
-    /// revision is kept by default.
+    /// revision is kept by default. Users, tokens and permissions that were revoked later stay revoked.
     ///
     /// The member forms a cluster of its own, unless --initial-cluster lists others: restore each of them to
     /// the same state with the same options, or they reject each other.
@@ -93,6 +93,9 @@ pub(super) struct PointArgs {
     /// With a URL: key of encrypted backups; may be repeated
     #[arg(long, value_name = "FILE")]
     backup_key_file: Vec<PathBuf>,
+    /// With a URL: also bring back the users, passwords and permissions that were revoked after that state
+    #[arg(long)]
+    undo_revocations: bool,
 }
 
 impl From<BackupError> for Failure {
@@ -127,7 +130,10 @@ impl PointArgs {
 
         off_runtime(|| {
             let repository = Repository::new(&url, &self.backup_key_file)?;
-            let plan = repository.plan(target.unwrap_or(Target::Newest))?;
+            let mut plan = repository.plan(target.unwrap_or(Target::Newest))?;
+            if !self.undo_revocations && !changes.drop_auth {
+                plan.apply_later_revocations()?;
+            }
             let warning = settle_bump(&plan, &mut changes.revision_bump, is_bump_given)?;
             let mut restored = folkmoot_server::restore_plan(&plan, config, changes)
                 .map_err(|error| Failure::new(error.to_string()))?;
@@ -333,11 +339,12 @@ fn find_problems(repository: &Repository, histories: &[History], read: &AtomicU6
     let mut problems = Vec::new();
     let mut listing = histories.to_vec();
     for history in histories {
+        let mut replay = Replay::new(repository, history);
         for object in &history.objects {
             if problems.len() >= PROBLEMS_MAX {
                 break;
             }
-            let Err(error) = repository.verify(history, object, &count) else { continue };
+            let Err(error) = replay.verify(object, &count) else { continue };
 
             // The leader may delete old objects meanwhile, so a failure counts only if a new listing has the object.
             // An object that the last listing already lacks needs no new one.

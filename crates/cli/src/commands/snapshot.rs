@@ -186,6 +186,9 @@ fn status(context: &Context, path: &Path) -> Result<()> {
     reject_url(path)?;
     let summary = Source::open(path, &std::env::temp_dir())
         .map_err(|error| Failure::new(format!("{error}; file={}", path.display())))?;
+    if let Some(fault) = &summary.auth_fault {
+        return Err(Failure::new(format!("{fault}; file={}", path.display())));
+    }
     note_warnings(&summary.warnings);
 
     context.printer.print_response(

@@ -62,6 +62,8 @@ pub enum BlockKind {
     ClusterInfo = 3,
     /// Requests the identity of the listening member.
     Probe = 4,
+    /// Requests the term and the index of the last log entry. Earlier builds close the connection.
+    LogEnd = 5,
     /// Accepts the connection: frames may follow.
     Welcome = 16,
     /// Refuses the connection.
@@ -70,6 +72,8 @@ pub enum BlockKind {
     ClusterInfoResponse = 18,
     /// Answers [`Self::Probe`].
     ProbeResponse = 19,
+    /// Answers [`Self::LogEnd`].
+    LogEndResponse = 20,
 }
 
 impl BlockKind {
@@ -79,10 +83,12 @@ impl BlockKind {
             2 => Self::Snapshot,
             3 => Self::ClusterInfo,
             4 => Self::Probe,
+            5 => Self::LogEnd,
             16 => Self::Welcome,
             17 => Self::Refused,
             18 => Self::ClusterInfoResponse,
             19 => Self::ProbeResponse,
+            20 => Self::LogEndResponse,
             _ => return None,
         })
     }

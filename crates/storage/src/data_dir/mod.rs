@@ -232,6 +232,11 @@ impl DataDir {
         self.meta.disk_id
     }
 
+    /// Returns whether a member has ever started on this directory.
+    pub fn has_started(&self) -> bool {
+        self.path.join(GENERATION).exists()
+    }
+
     /// Allocates and persists the next generation: the larger of `at_least` and the previous number plus one.
     /// `at_least` comes from the clock, but the result increases even if the clock goes backwards. This matters because
     /// peers reject a process with a lower generation as stale.

@@ -205,6 +205,8 @@ pub fn start(setup: PeersSetup, fatal_handler: &FatalHandler) -> Result<(Peers, 
         move |event| events.take(event),
         describe_cluster,
     )?;
+    let position = Arc::clone(&published);
+    handle.serve_log_end(move || position.raft_position().log_end);
 
     let peers = Peers {
         handle: handle.clone(),

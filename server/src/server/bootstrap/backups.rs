@@ -93,12 +93,12 @@ fn list(settings: &Backups, cluster: &InitialCluster) -> Listing {
 }
 
 /// Returns the value for `--abandon-history`, unless it is given or there are no backups.
-fn missing_consent(settings: &Backups, histories: &[History]) -> Option<String> {
+pub(super) fn missing_consent(settings: &Backups, histories: &[History]) -> Option<String> {
     consent(histories.iter()).filter(|value| *value != settings.abandoned_history)
 }
 
 /// Returns the history with the newest backup, those that supersede it, and the newest one of the initial members.
-fn competing<'a>(histories: &'a [History], cluster: &InitialCluster) -> Vec<&'a History> {
+pub(super) fn competing<'a>(histories: &'a [History], cluster: &InitialCluster) -> Vec<&'a History> {
     let mut by_time = Vec::from_iter(histories.iter().filter(|history| history.is_written()));
     by_time.sort_by_key(|history| history.last_written_ms());
     let Some(&newest) = by_time.last() else { return Vec::new() };
@@ -176,7 +176,7 @@ pub fn check_not_behind(
 }
 
 /// Returns the steps that replace this member's data by one of `histories`.
-fn restore_advice(config: &Config, cluster: &InitialCluster, histories: &[&History]) -> String {
+pub(super) fn restore_advice(config: &Config, cluster: &InitialCluster, histories: &[&History]) -> String {
     let directories = if config.wal_dir.is_some() { "--data-dir and --wal-dir" } else { "--data-dir" };
     let commands = Vec::from_iter(histories.iter().map(|history| {
         format!("`{}` for {}", restore_command(config, cluster, &history.name), history.summary())

@@ -5,6 +5,7 @@
 
 mod advice;
 mod backups;
+mod restored;
 mod rules;
 #[cfg(test)]
 mod tests;
@@ -19,6 +20,7 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 pub use self::backups::check_not_behind;
+pub use self::restored::check_restored;
 use self::rules::{Awaited, EmptyMember, Evidence, Step};
 use crate::config::{ClusterState, InitialCluster, Settings};
 use crate::http::{Listener, waiting};

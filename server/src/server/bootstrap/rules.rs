@@ -179,9 +179,6 @@ impl EmptyMember<'_> {
 
         // A restored minority has no quorum to replace this member. It needs none if no member has run in that cluster
         // yet, which only all of them together can tell.
-        let has_run = |info: &ClusterInfo| {
-            info.leader.is_some() || info.members.iter().any(|member| member.disk_id.is_some())
-        };
         if !evidence.known().any(has_run)
             && let Ok(join @ Admission::Join(..)) = place.map(|place| place.admission(self.new.identity))
         {
@@ -225,6 +222,11 @@ impl EmptyMember<'_> {
             step,
         )
     }
+}
+
+/// Returns whether the cluster of a member has ever had a leader.
+pub fn has_run(info: &ClusterInfo) -> bool {
+    info.leader.is_some() || info.members.iter().any(|member| member.disk_id.is_some())
 }
 
 fn report(info: &ClusterInfo) -> Report {
