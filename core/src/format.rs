@@ -1,6 +1,6 @@
 //! The entry format number, which lets members of different releases run in one cluster.
 //!
-//! There is one format so far. [`ENTRY_FORMAT`] increases when a release extends it, or changes the rows that a command
+//! [`ENTRY_FORMAT`] increases when any commit extends the format, or changes the rows that a command
 //! writes. A member halts at a command that it cannot read, so members reject the commands of a newer format with
 //! `NotFinalized` until the cluster has agreed on that format (`Kind::EntryFormat`). An operator starts that agreement
 //! by finalizing the upgrade. Until then, a release must write nothing that the previous one cannot read: no entry, no
@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Newest entry format that this build can read.
 pub const ENTRY_FORMAT: u64 = 6;
-/// Oldest entry format that this build can read. Lower numbers belong to builds that were never released.
+/// Oldest entry format that this build can read. Logs with lower numbers predate the promise that stored data opens.
 pub const ENTRY_FORMAT_MIN: u64 = 6;
 
 static NEWEST_ENTRY_FORMAT: AtomicU64 = AtomicU64::new(ENTRY_FORMAT);

@@ -19,6 +19,8 @@ pub mod env;
 pub mod error;
 pub mod event;
 pub mod format;
+#[cfg(test)]
+mod format_tests;
 pub mod lease;
 pub mod limits;
 pub mod mutant;

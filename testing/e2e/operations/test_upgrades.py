@@ -11,31 +11,39 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
-from harness import FOLKMOOT, ROOT, b64, start_all, until
+from harness import FOLKMOOT, HANG_SECONDS, ROOT, b64, start_all, until
 
 # This build, acting as a later release with a new format.
 NEXT_RELEASE = ["env", "UNSAFE_FOLKMOOT_NEXT_FORMAT=1", FOLKMOOT]
 NEWER_FORMAT = "entry format of a newer version"
 
 
+def built_previous_release():
+    """Returns a folder with the binary and the Python package of the previous release, which are built once."""
+    commit = Path(__file__).with_name("previous-release").read_text().strip()
+    target = ROOT / os.environ.get("CARGO_TARGET_DIR", "target") / "previous"
+    folder, source = target / commit, target / "source"
+    if not (folder / "bin/folkmoot").exists():
+        archive = subprocess.run(["git", "archive", commit], cwd=ROOT, stdout=subprocess.PIPE)
+        assert archive.returncode == 0, "previous release not found: fetch the history"
+        source.mkdir(parents=True, exist_ok=True)
+        subprocess.run(["tar", "xm"], cwd=source, input=archive.stdout, check=True)
+        build = "cargo build --locked --package folkmoot --package folkmoot-python --target-dir ../target"
+        subprocess.run(build.split(), cwd=source, check=True)
+
+        shutil.copytree(source / "sdk-python/python", folder, dirs_exist_ok=True)
+        shutil.copy(target / "target/debug/lib_native.so", folder / "folkmoot/_native.abi3.so")
+        (folder / "bin").mkdir(exist_ok=True)
+        shutil.copy(target / "target/debug/folkmoot", folder / "bin")
+        shutil.rmtree(source)
+    return folder
+
+
 @pytest.fixture
 def previous():
     """Returns the binary of the previous release: that of FOLKMOOT_PREVIOUS, or one that is built once."""
-    if given := os.environ.get("FOLKMOOT_PREVIOUS"):
-        return os.path.abspath(given)
-    commit = Path(__file__).with_name("previous-release").read_text().strip()
-    folder = ROOT / os.environ.get("CARGO_TARGET_DIR", "target") / "previous" / commit
-    binary, source = folder / "folkmoot", folder / "source"
-    if not binary.exists():
-        archive = subprocess.run(["git", "archive", commit], cwd=ROOT, stdout=subprocess.PIPE)
-        assert archive.returncode == 0, "previous release not found: fetch the history, or set FOLKMOOT_PREVIOUS"
-        source.mkdir(parents=True, exist_ok=True)
-        subprocess.run(["tar", "x"], cwd=source, input=archive.stdout, check=True)
-        build = "cargo build --release --locked --package folkmoot --target-dir target"
-        subprocess.run(build.split(), cwd=source, check=True)
-        (source / "target/release/folkmoot").rename(binary)
-        shutil.rmtree(source)
-    return binary
+    given = os.environ.get("FOLKMOOT_PREVIOUS")
+    return os.path.abspath(given) if given else built_previous_release() / "bin/folkmoot"
 
 
 @contextlib.contextmanager
@@ -244,3 +252,39 @@ def test_a_rolling_upgrade_and_rollback_under_load_lose_nothing(site, request, d
     assert watched == sorted(stored, key=stored.get)
     assert not members[0].call("maintenance/alarm").get("alarms")
     print(f"{len(writer.written)} acknowledged writes, {next(reads)} reads, {len(watched)} events")
+
+
+@pytest.mark.nightly
+def test_the_previous_sdk_shares_recipes_with_this_one_through_an_upgrade(site):
+    release = built_previous_release()
+    members = start_all(site.cluster(program=release / "bin/folkmoot"))
+    endpoints = ",".join(member.endpoint for member in members)
+    (site.folder / "schema.json").write_text('{"properties": {"password": {"writeOnly": true}}}')
+    recipient = site.run("config", "keygen", "shared.key").split()[0]
+    site.env["FOLKMOOT_AGE_KEY_FILE"] = "shared.key"
+    for name in "previous", "current":
+        members[0].run("config", "schema", "set", name, "schema.json")
+        members[0].run("config", "recipients", "set", name, recipient)
+
+    program = [os.environ["SDK_PYTHON"], Path(__file__).with_name("sdk_peer.py"), endpoints]
+    logs = [site.folder / "previous.log", site.folder / "current.log"]
+    peers = [
+        site.spawn(*program, "previous", "current", log=logs[0], env={"PYTHONPATH": str(release)}),
+        site.spawn(*program, "current", "previous", log=logs[1]),
+    ]
+    until(lambda: all("ready" in log.read_text() for log in logs))
+
+    def counter():
+        return site.run("--endpoints", endpoints, "get", "counter", "--print-value-only").strip()
+
+    for member in members:
+        restart_as(member, FOLKMOOT).ready()
+        length = len(counter())
+        until(lambda: set(counter()[length:]) == {"p", "c"})
+    members[0].put("stop", "")
+    assert [peer.wait(HANG_SECONDS) for peer in peers] == [0, 0], [log.read_text() for log in logs]
+
+    # Two holders would overwrite each other's letter. An ambiguous write may add one that isn't counted.
+    for letter, log in zip("pc", logs, strict=True):
+        text = log.read_text()
+        assert 0 <= counter().count(letter) - int(text.split("counted ")[1]) <= text.count("error:")
