@@ -371,7 +371,7 @@ fn upsert_in(
             }
             Err(at) => {
                 let Some(record) = change(None) else { return Insertion { inserted: false, split: None } };
-                debug_assert_eq!(record.key(), key);
+                assert_eq!(record.key(), key);
                 let split = records.insert(at, record).map(|upper| Node::Leaf(upper).into_child());
                 Insertion { inserted: true, split }
             }

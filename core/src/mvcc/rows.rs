@@ -86,7 +86,9 @@ fn damaged(what: &str, row: &[u8]) -> Fatal {
 
 /// Encodes the `rev` key of a revision.
 pub(super) fn rev_key(revision: Revision) -> [u8; REVISION_BYTES] {
-    debug_assert!(revision.main >= 0);
+    // Only in tests, because a damaged row must lead to an error instead of a panic.
+    #[cfg(test)]
+    assert!(revision.main >= 0);
     let mut key = [0; REVISION_BYTES];
     key[..8].copy_from_slice(&revision.main.cast_unsigned().to_be_bytes());
     key[8..].copy_from_slice(&revision.sub.to_be_bytes());

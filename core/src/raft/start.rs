@@ -92,7 +92,7 @@ pub fn recovered_tail(
         })
     });
     tail.append(entries.collect::<Result<_, _>>()?);
-    debug_assert_eq!(tail.last_index().ok(), Some(last.0));
+    assert_eq!(tail.last_index().ok(), Some(last.0));
     Ok((tail, None))
 }
 

@@ -361,7 +361,7 @@ impl Hub {
         if to > self.revision {
             self.make_live(at);
         } else {
-            debug_assert!(matches!(self.watchers.get(at).state, State::Cursor));
+            assert!(matches!(self.watchers.get(at).state, State::Cursor));
             self.streams.get_mut(stream).lagging.push_back(self.watchers.reference(at));
         }
         Ok(spent)

@@ -113,7 +113,7 @@ impl Samples<'_> {
 
     /// Starts a line with the name and the labels.
     fn series(&mut self, suffix: &str, values: &[&str], bound: Option<f64>) {
-        debug_assert_eq!(values.len(), self.labels.len(), "labels of {}", self.name);
+        assert_eq!(values.len(), self.labels.len(), "labels of {}", self.name);
         self.count += 1;
         self.text.push_str(self.name);
         self.text.push_str(suffix);

@@ -295,7 +295,7 @@ impl World {
                 self.fail("simulator", "the event queue is empty".to_owned());
                 return;
             };
-            debug_assert!(at >= self.now);
+            assert!(at >= self.now);
             self.now = at;
             self.counts.events += 1;
             self.trace.mix(at);

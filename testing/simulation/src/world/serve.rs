@@ -210,7 +210,7 @@ impl World {
             }
             // The read index is applied, so the linearizable read may run.
             Ok(None) => {
-                debug_assert!(matches!(self.history.operations[index].request, Request::Range(_)));
+                assert!(matches!(self.history.operations[index].request, Request::Range(_)));
                 if !leads {
                     self.sometimes.met(Situation::ReadByFollower);
                 }
