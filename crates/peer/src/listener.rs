@@ -148,8 +148,10 @@ async fn handshake(
         Ok(registered) => registered,
         Err(refusal) => {
             warn_refused(shared, from, Some(hello.from), &refusal);
-            if let Refusal::UnknownMember { member } = refusal {
-                shared.emit(Event::UnknownMember { member });
+            // The caller of a lone member may expect the one that replaced it in an earlier cluster with this id.
+            let is_for_successor = matches!(refusal, Refusal::NotForMe { .. }) && shared.is_alone();
+            if matches!(refusal, Refusal::UnknownMember { .. }) || is_for_successor {
+                shared.emit(Event::UnknownMember { member: hello.from });
             }
             refuse(&mut write, version, &refusal).await?;
             return Ok(None);

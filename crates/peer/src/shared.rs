@@ -250,6 +250,10 @@ impl Shared {
         (self.cluster_info)()
     }
 
+    pub fn is_alone(&self) -> bool {
+        self.state.lock().peers.is_empty()
+    }
+
     pub fn peer(&self, id: MemberId) -> Option<Arc<Peer>> {
         self.state.lock().peers.get(&id).cloned()
     }

@@ -24,9 +24,13 @@ pub fn check(node: &NodeHandle) -> Result<(), StartError> {
     if node.status().members().len() > 1 || !node.status().removed().is_empty() {
         return Ok(());
     }
+    // An imported member keeps the id of its cluster, but has no derived id. Its caller is the duplicate.
+    let dir = node.disk().data_dir();
+    if !node.settings().new_cluster().is_ok_and(|new| new.identity.member_id == dir.identity().member_id) {
+        return Ok(());
+    }
 
     tracing::error!("remote-peer-id" = %caller, "called by a member that this cluster has never had");
-    let dir = node.disk().data_dir();
     if let Err(error) = dir.set_marker(Marker::Duplicate, true) {
         tracing::error!(%error, "cannot record the second cluster, so do not start this member again");
     }

@@ -26,6 +26,12 @@ pub enum JoinError {
     /// No other member responded.
     #[error("cannot fetch cluster info from peer urls: {0}")]
     Fetch(#[from] FetchError),
+    /// There is no other member to ask.
+    #[error(
+        "the data directory is empty, and --initial-cluster lists no other member to join: mount the right volume, or \
+         replace this member with `folkmoot member remove` and `folkmoot member add`"
+    )]
+    Alone,
     /// The number of members in `--initial-cluster` differs from the cluster's.
     #[error(
         "error validating peerURLs {given}: member count is unequal; the cluster has {expected} members: add this \
@@ -266,6 +272,10 @@ fn find_own_id(
     cluster: &InitialCluster,
     own_name: &str,
 ) -> Result<(ClusterInfo, MemberId), JoinError> {
+    if responses.is_empty() {
+        return Err(JoinError::Alone);
+    }
+
     let mut mismatch = None;
     let mut tried = Vec::new();
     for response in responses {

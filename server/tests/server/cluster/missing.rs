@@ -6,7 +6,7 @@ use std::path::Path;
 
 use folkmoot_server::{Server, back_up, restore};
 
-use super::support::{Cluster, HANG_TIMEOUT, Node, configs, diagnostics};
+use super::support::{Cluster, HANG_TIMEOUT, Node, configs, diagnostics, eventually};
 
 fn refusal(cluster: &Cluster, at: usize) -> String {
     Server::start(cluster.nodes[at].config.clone()).map(drop).expect_err("is refused").to_string()
@@ -63,6 +63,27 @@ async fn a_member_keeps_its_data_when_emptied_members_create_the_cluster_again()
     cluster.nodes[2].config.force_new_cluster = true;
     cluster.start_again(&[2]);
     assert_eq!(cluster.get(2, "a").await.as_deref(), Some("1"));
+}
+
+#[tokio::test]
+async fn the_first_settings_of_a_replaced_member_serve_no_second_cluster() {
+    let mut cluster = Cluster::start(1);
+    for _ in 0..2 {
+        cluster.join(0, false).await;
+    }
+    let config = cluster.nodes[0].config.clone();
+    let id = cluster.id(0);
+    cluster.lose(0).await;
+    fs::remove_dir_all(&config.data_dir).unwrap();
+    eventually("the removal", async || cluster.remove(1, id).await.ok()).await;
+    let url = &config.initial_advertise_peer_urls[0];
+    eventually("the addition", async || cluster.add(1, url, false).await.ok()).await;
+
+    let text = match Server::start(config) {
+        Ok(server) => tokio::time::timeout(HANG_TIMEOUT, server.failed()).await.unwrap(),
+        Err(error) => error.to_string(),
+    };
+    assert!(text.contains("second cluster"), "{text}");
 }
 
 #[tokio::test]
