@@ -23,7 +23,7 @@ fn serve(folder: &Path, ports: &[Port; 2], flags: &[&str]) -> Command {
 }
 
 #[test]
-fn a_new_name_does_not_hide_the_data_and_both_remedies_work() {
+fn a_slip_in_the_name_or_directory_does_not_hide_the_data_and_both_remedies_work() {
     let folder = tempfile::tempdir().unwrap();
     let ports = [(); 2].map(|()| Port::reserve().unwrap());
     let client = |words: &[&str]| text(&run(&mut folkmoot_at(&ports[0].address().to_string(), words), ""));
@@ -45,6 +45,14 @@ fn a_new_name_does_not_hide_the_data_and_both_remedies_work() {
         assert!(refusal.contains("to keep that data, pass --data-dir default.folkmoot;"), "{refusal}");
         assert!(!folder.path().join("m1.folkmoot").exists());
     }
+
+    fs::rename(folder.path().join("default.folkmoot"), folder.path().join("data")).unwrap();
+    for (cwd, flags, found) in [("", &[][..], "data"), ("", &["--data-dir=."], "./data"), ("data", &[], ".")]
+    {
+        let refusal = failure(&run(&mut serve(&folder.path().join(cwd), &ports, flags), ""), 1);
+        assert!(refusal.contains(&format!("to keep that data, pass --data-dir {found};")), "{refusal}");
+    }
+    fs::rename(folder.path().join("data"), folder.path().join("default.folkmoot")).unwrap();
 
     for (flags, value) in [
         (&["--name=m1", "--data-dir=default.folkmoot"][..], "v\n"),

@@ -69,9 +69,7 @@ pub fn resolve(
         let mut chosen = choose_protected(flags, variables, is_in_image)?;
         let has_default_dir = chosen.value("data-dir").is_none_or(str::is_empty);
         chosen.config.data_dir = volumes::member_dir(&chosen.config, None)?;
-        if has_default_dir {
-            volumes::refuse_new_name(&chosen.config)?;
-        }
+        volumes::refuse_nearby_data(&chosen.config, has_default_dir)?;
         return Ok(Start { chosen, user: None });
     };
 
@@ -168,8 +166,9 @@ fn choose_protected(
     mut variables: Variables,
     is_in_image: bool,
 ) -> Result<ResolvedConfig, String> {
-    let login = protection::Login::take(&mut variables)?;
-    let mut chosen = choose(flags, variables.clone().into_iter().collect())?;
+    let login = protection::Login::take(&mut variables, &flags)?;
+    let mut chosen = choose(flags.clone(), variables.clone().into_iter().collect())?;
+    protection::check_flags(&flags, &chosen)?;
     login.apply(&mut chosen.config)?;
     protection::check_settings(&variables, &chosen)?;
     protection::check_listeners(&chosen)?;

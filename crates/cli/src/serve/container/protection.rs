@@ -1,10 +1,10 @@
-//! A variable that asks for protection takes effect, or the start is refused. Errors never repeat its value.
+//! A flag or variable that asks for protection takes effect, or the start is refused. Errors never repeat its value.
 
 use folkmoot_server::config::{Config, Password, Secret, ServiceUrl};
 
 use super::names::{self, Protection};
 use super::{Variables, has_prefix, is_yes};
-use crate::serve::settings::{ResolvedConfig, SETTINGS, Setting, VARIABLE_PREFIXES};
+use crate::serve::settings::{ResolvedConfig, SETTINGS, Setting, SettingValue, VARIABLE_PREFIXES};
 
 /// Bitnami's permission to start without a password.
 pub const ALLOW_OPEN: &str = "ALLOW_NONE_AUTHENTICATION";
@@ -28,12 +28,13 @@ const TLS_SETTINGS: [&str; 12] = [
 /// What the variables say about authentication. Unlike settings, they also apply beside a configuration file.
 pub struct Login {
     root_password: Option<Password>,
-    is_required: bool,
+    /// The empty setting to blame, if authentication is required.
+    required_by: Option<String>,
 }
 
 impl Login {
     /// Removes the root password and [`ALLOW_OPEN`] from `variables`.
-    pub fn take(variables: &mut Variables) -> Result<Self, String> {
+    pub fn take(variables: &mut Variables, flags: &[SettingValue]) -> Result<Self, String> {
         let mut passwords = Vec::new();
         let mut is_mentioned = false;
         for prefix in VARIABLE_PREFIXES {
@@ -52,16 +53,25 @@ impl Login {
             );
         }
 
-        // An empty password is usually a `${PASSWORD}` that nobody has set.
+        // An empty password or path is usually a `${PASSWORD}` that nobody has set.
+        let in_variables = VARIABLE_PREFIXES.map(|prefix| format!("{prefix}AUTH_FILE"));
+        let in_variables =
+            in_variables.into_iter().find(|name| variables.get(name).is_some_and(String::is_empty));
+        let in_flags = flags.iter().find(|given| given.setting.flag == "auth-file" && given.value.is_empty());
+        let empty_file = in_variables.or(in_flags.map(|given| given.source.clone()));
+
+        let is_mentioned = is_mentioned || empty_file.is_some();
         let is_required = variables.remove(ALLOW_OPEN).map_or(is_mentioned, |value| !is_yes(&value));
-        Ok(Self { root_password: passwords.pop(), is_required })
+        let required_by = is_required.then(|| empty_file.unwrap_or_else(|| "ETCD_ROOT_PASSWORD".into()));
+        Ok(Self { root_password: passwords.pop(), required_by })
     }
 
     /// Sets the root password. Fails if authentication is required, but nothing enables it.
     pub fn apply(self, config: &mut Config) -> Result<(), String> {
-        if self.is_required && self.root_password.is_none() && config.auth_file.is_none() {
+        let has_login = self.root_password.is_some() || config.auth_file.is_some();
+        if let Some(setting) = self.required_by.filter(|_| !has_login) {
             return Err(format!(
-                "ETCD_ROOT_PASSWORD is empty or not set: set it, or allow anyone to connect with {ALLOW_OPEN}=yes"
+                "{setting} is empty or not set: set it, or allow anyone to connect with {ALLOW_OPEN}=yes"
             ));
         }
         config.root_password = self.root_password;
@@ -69,22 +79,43 @@ impl Login {
     }
 }
 
+/// Fails if a flag asks for protection that a configuration file overrides.
+pub fn check_flags(flags: &[SettingValue], chosen: &ResolvedConfig) -> Result<(), String> {
+    for SettingValue { source, setting, value } in flags.iter().filter(|_| chosen.file.is_some()) {
+        let variable = format!("ETCD_{}", setting.flag.to_uppercase().replace('-', "_"));
+        if asks_for_protection(&variable, value) {
+            check_is_used(source, setting, value, chosen)?;
+        }
+    }
+    Ok(())
+}
+
+fn asks_for_protection(variable: &str, value: &str) -> bool {
+    // A switch that is off has its default.
+    !names::is_off(value) && names::asks_for(variable, value).is_some()
+}
+
+fn check_is_used(
+    source: &str,
+    setting: &Setting,
+    value: &str,
+    chosen: &ResolvedConfig,
+) -> Result<(), String> {
+    if chosen.value(setting.flag).is_some_and(|used| used == value || (is_yes(used) && is_yes(value))) {
+        return Ok(());
+    }
+    Err(format!("{source} has no effect beside a configuration file: move the setting into the file"))
+}
+
 /// Fails if a variable asks for protection with a setting that has no effect in `chosen`.
 pub fn check_settings(variables: &Variables, chosen: &ResolvedConfig) -> Result<(), String> {
     for (name, value) in variables {
         let Some(setting) = Setting::find_variable(name) else { continue };
-        // A switch that is off has its default.
-        if names::is_off(value) || names::asks_for(name, value).is_none() {
+        if !asks_for_protection(name, value) {
             continue;
         }
 
-        let is_same = |used: &str| used == value.as_str() || (is_yes(used) && is_yes(value));
-        if !chosen.value(setting.flag).is_some_and(is_same) {
-            return Err(format!(
-                "{name} has no effect beside a configuration file: move the setting into the file"
-            ));
-        }
-
+        check_is_used(name, setting, value, chosen)?;
         if let Some(urls_flag) = listener_without_tls(setting.flag, &chosen.config) {
             return Err(format!(
                 "{name} has no effect without TLS: use https in {urls_flag}, or unset the variable"

@@ -157,6 +157,29 @@ fn a_configuration_file_cannot_drop_the_encryption_of_backups() {
 }
 
 #[test]
+fn neither_a_configuration_file_nor_an_empty_path_drops_a_security_flag() {
+    let container = Container::with_volume("data");
+    container.write("etcd.yaml", "name: a");
+    let flag = |name: &str, value: &str| {
+        let setting = Setting::find(name).expect("is in the table");
+        SettingValue { source: format!("--{name}"), setting, value: value.into() }
+    };
+    let file = flag("config-file", &container.0.path().join("etcd.yaml").to_string_lossy());
+
+    for name in ["auth-file", "client-cert-auth", "peer-cert-file", "backup-key-file"] {
+        let reason = resolve(vec![file.clone(), flag(name, "true")], []).expect_err(name);
+        assert!(reason.starts_with(&format!("--{name} has no effect beside")), "{reason}");
+    }
+    resolve(vec![file, flag("log-level", "debug"), flag("client-cert-auth", "false")], [])
+        .expect("asks for none");
+
+    let reason = resolve(vec![flag("auth-file", "")], []).expect_err("is refused");
+    assert!(reason.starts_with("--auth-file is empty"), "{reason}");
+    assert!(on_host("ETCD_AUTH_FILE=").is_err_and(|reason| reason.starts_with("ETCD_AUTH_FILE is empty")));
+    on_host(&format!("ETCD_AUTH_FILE= {ALLOW_OPEN}=yes")).expect("is allowed");
+}
+
+#[test]
 fn the_variables_of_kubernetes_services_are_accepted() {
     let container = Container::with_volume("data");
     for service in ["ETCD", "ETCD_HEADLESS", "ETCD_TLS", "ETCD_AUTH", "ETCD_PEER_CERT", "FOLKMOOT"] {

@@ -85,9 +85,8 @@ pub fn member_dir(config: &Config, volumes: Option<&Volumes>) -> Result<PathBuf,
     Ok(dir.clone())
 }
 
-/// Fails if a member would create a cluster in its default directory, beside the default directory of a name that isn't
-/// among the initial members. That is what a change of `--name` looks like.
-pub fn refuse_new_name(config: &Config) -> Result<(), String> {
+/// Fails if a member would create a cluster next to data that a slip in `--name` or `--data-dir` has hidden.
+pub fn refuse_nearby_data(config: &Config, has_default_dir: bool) -> Result<(), String> {
     let dir = &config.data_dir;
     if has_member(dir) || config.initial_cluster_state == "existing" {
         return Ok(());
@@ -95,22 +94,41 @@ pub fn refuse_new_name(config: &Config) -> Result<(), String> {
 
     let names =
         Vec::from_iter(config.initial_cluster.split(',').filter_map(|member| member.split('=').next()));
+    // Any other empty member asks its peers or its backups first, and may have moved its old data aside.
+    let is_alone = names.len() == 1 && config.backups.to.is_empty();
+    let refusal = |place: &str, other: &Path, separate: &str| {
+        let other = shell_word(&other.display().to_string());
+        Err(format!(
+            "the data directory is new and empty, but {place} has data: to keep that data, pass --data-dir {other}; \
+             for a separate store, {separate}"
+        ))
+    };
+
+    let folder = dir.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    if is_alone && has_member(folder) {
+        return refusal("the one around it", folder, "pass a directory outside it");
+    }
+    if is_alone && let Some(inner) = entries(dir).filter(|path| has_member(path)).min() {
+        return refusal("one inside it", &inner, "pass an empty directory");
+    }
+
     let has_other_data = |path: &PathBuf| {
         let is_default_dir = path.extension().is_some_and(|suffix| suffix == "folkmoot" || suffix == "etcd");
         let is_peer = path.file_stem().is_some_and(|stem| names.iter().any(|name| stem == name.trim()));
-        is_default_dir && !is_peer && path != dir && (has_member(path) || etcd::has_data(path))
+        let is_of_other_name = is_default_dir && !is_peer && (has_member(path) || etcd::has_data(path));
+        is_of_other_name || (is_alone && has_member(path))
     };
-    let folder = dir.parent().unwrap_or(Path::new(""));
-    let entries = folder.join(".").read_dir().into_iter().flatten().flatten();
-    let Some(other) = entries.map(|entry| folder.join(entry.file_name())).filter(has_other_data).min() else {
-        return Ok(());
-    };
+    let siblings = || entries(dir.parent().unwrap_or(Path::new(""))).filter(|path| path != dir);
+    if has_default_dir && let Some(other) = siblings().filter(has_other_data).min() {
+        let own = shell_word(&dir.display().to_string());
+        return refusal("one beside it", &other, &format!("pass --data-dir {own}"));
+    }
+    Ok(())
+}
 
-    let [other, own] = [&other, dir].map(|path| shell_word(&path.display().to_string()));
-    Err(format!(
-        "the name selects a new, empty data directory beside one that has data: to keep that data, pass --data-dir \
-         {other}; for a separate store, pass --data-dir {own}"
-    ))
+/// Returns the paths in a directory; none if it can't be read. An empty path is the working directory.
+fn entries(dir: &Path) -> impl Iterator<Item = PathBuf> {
+    dir.join(".").read_dir().into_iter().flatten().flatten().map(|entry| dir.join(entry.file_name()))
 }
 
 fn has_import(dir: &Path) -> bool {

@@ -26,7 +26,7 @@ Settings marked as [experimental](stability.md) may change in any release.
 | variables | `ETCD_DATA_DIR` or `FOLKMOOT_DATA_DIR` | An empty variable counts as unset. A setting with both a flag and a variable is an error, as in etcd. An unknown variable is logged |
 | a file | `--config-file FILE`, YAML or JSON | All flags and other variables are ignored then, as in etcd. A key below has dots where the file has nested keys. An unknown key with a value is an error |
 
-`ETCD_ROOT_PASSWORD` enables authentication, even beside a file. Any other variable that asks for protection
+`ETCD_ROOT_PASSWORD` enables authentication, even beside a file. Any other flag or variable that asks for protection
 [takes effect, or the start fails](../guides/from-etcd-image.md#passwords-and-tls).
 
 In the file, a duration is a number of nanoseconds, as in etcd, or a text such as `10s`. Lists may be texts with commas.
