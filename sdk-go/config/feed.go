@@ -64,10 +64,20 @@ type feed struct {
 }
 
 // remember records the items that the program has from the cache.
-func (f *feed) remember(entry *cached) {
-	for namespace, items := range entry.layers {
-		if len(items) > 0 {
-			f.sightings[namespace] = position{entry.clusterID, f.store.Epoch(), entry.revision}
+func (f *feed) remember(ctx context.Context, entry *cached) {
+	for index, namespace := range f.namespaces {
+		if len(entry.layers[namespace]) == 0 {
+			continue
+		}
+		f.sightings[namespace] = position{entry.clusterID, f.store.Epoch(), entry.revision}
+
+		// Another store may have the same cluster id, and have passed the revision of the cache. If its history is
+		// compacted, the namespace counts as deleted.
+		if len(f.views) > 0 && len(f.views[index].Values()) == 0 {
+			earlier, _, err := f.store.ListAt(ctx, store.Prefix(itemsPrefix(namespace)), nil, entry.revision)
+			if err == nil && len(earlier) == 0 {
+				f.sightings[namespace] = position{}
+			}
 		}
 	}
 }

@@ -295,6 +295,25 @@ func TestCF6_TheCommandLineAndGoShareACache(t *testing.T) {
 	w.expectStart(w.watch("a", WithCacheDir(fromRust), WithProfiles("prod")), DiskCache, 1)
 }
 
+func TestCF28_ANewReaderTellsAnotherStoreFromADeletion(t *testing.T) {
+	w := newWorld(t)
+	dir := t.TempDir()
+	const printSize = "config exec shop --once --prefix SHOP_ --cache-dir"
+	w.run("put unrelated 1")
+	w.run("config set shop size 1")
+	w.watch("a", WithCacheDir(dir)).Close()
+	w.run("config delete-namespace shop --force")
+	cache := diskCache{dir: dir, namespaces: []string{"shop"}}
+	entry := cache.read()
+	equal(t, w.run(printSize, dir, "--", "sh", "-c", "echo size=$SHOP_SIZE"), "size=")
+
+	// This store had no such namespace at the revision of the cache.
+	entry.revision = 2
+	must(t, cache.write(entry))
+	equal(t, w.run(printSize, dir, "--", "printenv", "SHOP_SIZE"), "1")
+	w.expectStart(w.watch("a", WithCacheDir(dir)), DiskCache, 1)
+}
+
 func TestCF1_PlainKeysAreItems(t *testing.T) {
 	w := newWorld(t)
 	w.run("put /app/ folder")

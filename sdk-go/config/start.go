@@ -35,7 +35,7 @@ func (l *loader[T]) start(ctx context.Context, feed *feed, reporter *reporter) (
 	var newest *received
 	err := l.connect(ctx, feed)
 	if entry := l.readCache(); entry != nil {
-		feed.remember(entry)
+		feed.remember(ctx, entry)
 	}
 	if err == nil {
 		newest, err = feed.read()

@@ -14,6 +14,8 @@ use crate::client::Client;
 use crate::error::{Error, ErrorKind, Result};
 use crate::kv::Keys;
 #[doc(hidden)]
+pub use crate::missing::{Position, Sightings};
+#[doc(hidden)]
 pub use crate::outage::{Acceptance, is_outage};
 #[doc(hidden)]
 pub use crate::pages::is_too_large;

@@ -69,6 +69,7 @@ mod logins;
 mod maintenance;
 mod messages;
 pub mod metrics;
+mod missing;
 mod namespace;
 mod operations;
 mod os;

@@ -4,6 +4,7 @@ import base64
 import json
 import os
 import random
+import shutil
 import subprocess
 
 import pytest
@@ -149,6 +150,27 @@ def test_a_value_selects_no_file_outside_the_includes(stage):
     assert render(stage, *include) == "good"
     for flag in "--include-dir=.", "t.j2:t.j2":
         assert "template code" in error_of(stage, "", flag)
+
+
+def test_keys_outlast_an_empty_store_but_not_their_deletion(stage):
+    for key in "allow/a", "rps", "mark":
+        stage.cli("put", key, "5")
+    template = stage.write("t.j2", "{{ keys('allow/') | length }} {{ key('rps') | default(0) }} {{ key('mark') }}")
+    out = stage.folder / "out"
+    start(stage, "render", "render", f"{template}:{out}")
+    until(lambda: out.read_text() == "1 5 5")
+
+    stage.store.kill()
+    shutil.rmtree(stage.store.data_dir)
+    stage.store.start()
+    until(lambda: "keeping their last values" in stage.log("render"))
+    stage.cli("put", "mark", "new")
+    until(lambda: out.read_text() == "1 5 new")
+
+    stage.cli("put", "rps", "6")
+    until(lambda: out.read_text() == "1 6 new")
+    stage.cli("del", "rps")
+    until(lambda: out.read_text() == "1 0 new")
 
 
 def test_links_stay_and_an_unwritable_folder_is_no_obstacle(stage):

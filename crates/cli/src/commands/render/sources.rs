@@ -3,9 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use folkmoot_client::embedding::{Position, Sightings};
 use folkmoot_client::recipes::config::{ConfigBuilder, ConfigChange, ConfigEvent, ConfigWatch};
 use folkmoot_client::recipes::registry::{Health, Instance, Layout, ServiceView};
-use folkmoot_client::{Client, Get, Keys, PrefixView, ViewEvent};
+use folkmoot_client::{Client, Get, KeyValue, Keys, PrefixView, ViewEvent};
 use futures_util::future::{join_all, select_all};
 use minijinja::Value;
 use minijinja::value::Serde;
@@ -67,9 +68,16 @@ struct ConfigFeed {
     may_retry: bool,
 }
 
+struct KeysFeed {
+    view: PrefixView,
+    sightings: Sightings,
+    /// The keys of the last update.
+    last: Vec<KeyValue>,
+}
+
 enum Feed {
     Config(ConfigFeed),
-    Keys(Box<PrefixView>),
+    Keys(Box<KeysFeed>),
     Services(Box<ServiceView>),
 }
 
@@ -134,12 +142,22 @@ impl<'a> Sources<'a> {
             self.revision = response.header.revision;
         }
 
+        let Some(Feed::Keys(feed)) = self.feeds.get_mut(source) else { unreachable!("is a source of keys") };
+        let position = Position::of(&self.store, self.revision);
+        if feed.sightings.is_missing(&source.1, !response.kvs.is_empty(), position) {
+            note(
+                "the store was replaced and lacks keys, keeping their last values: restore them, or restart render",
+            );
+        } else {
+            feed.last = response.kvs;
+        }
+
         let (Kind::Keys, prefix) = source else {
-            return Ok(response.first().map_or(Value::UNDEFINED, |kv| from_bytes(&kv.value)));
+            return Ok(feed.last.first().map_or(Value::UNDEFINED, |kv| from_bytes(&kv.value)));
         };
 
         let mut pairs = Vec::new();
-        for kv in &response.kvs {
+        for kv in &feed.last {
             let name = std::str::from_utf8(&kv.key[prefix.len()..])
                 .map_err(|_| Failure::new(format!("key is not UTF-8; key={}", kv.key.escape_ascii())))?;
             pairs.push((name, from_bytes(&kv.value)));
@@ -200,7 +218,7 @@ impl<'a> Sources<'a> {
         }
 
         let view = PrefixView::of_keys(&self.store, keys_of(source)).await?;
-        Ok(Feed::Keys(Box::new(view)))
+        Ok(Feed::Keys(Box::new(KeysFeed { view, sightings: Sightings::default(), last: Vec::new() })))
     }
 
     /// Ends the watches of the sources that are no longer used.
@@ -311,7 +329,7 @@ impl Feed {
                     Ok(ViewEvent::Change(change)) => return note_skipped(change.skipped),
                     other => other.map(drop),
                 },
-                Self::Keys(view) => match view.next().await {
+                Self::Keys(keys) => match keys.view.next().await {
                     Ok(ViewEvent::Change(change)) => return note_skipped(change.skipped),
                     other => other.map(drop),
                 },

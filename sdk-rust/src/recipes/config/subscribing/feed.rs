@@ -7,14 +7,16 @@ use futures_util::future::select_all;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::layer::{self, Layer};
-use super::missing::{Position, Sightings};
 use super::status::Statuses;
 use crate::backoff::Backoff;
 use crate::client::Client;
 use crate::error::{Error, ErrorKind, Result};
+use crate::kv::Get;
+use crate::missing::{Position, Sightings};
 use crate::outage::RetryLog;
 use crate::pages::is_too_large;
 use crate::recipes::config::formats::tree::Items;
+use crate::recipes::config::namespace::items_prefix;
 use crate::recipes::config::releases::ledger;
 use crate::recipes::config::releases::report::Identity;
 use crate::recipes::config::rules::ReleaseState;
@@ -102,6 +104,20 @@ impl Feed {
         let position = Position { cluster_id, epoch: self.client.store_epoch(), revision };
         for (namespace, _) in layers.iter().filter(|(_, items)| !items.is_empty()) {
             self.sightings.record(namespace, position);
+        }
+    }
+
+    /// Finds the cached namespaces that this store has never had. Another store may have the same cluster id, and have
+    /// passed the revision of the cache. If its history is compacted, they count as deleted.
+    pub async fn compare_history(&mut self, layers: &BTreeMap<String, Items>, revision: i64) {
+        for (namespace, view) in self.namespaces.iter().zip(&self.views) {
+            if view.values().next().is_some() || layers.get(namespace).is_none_or(Items::is_empty) {
+                continue;
+            }
+            let earlier = Get::prefix(items_prefix(namespace)).at_revision(revision).count_only();
+            if self.client.get_bounded(earlier).await.is_ok_and(|response| response.count == 0) {
+                self.sightings.record_missing(namespace);
+            }
         }
     }
 

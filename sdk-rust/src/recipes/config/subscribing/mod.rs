@@ -7,7 +7,6 @@ mod cache;
 mod delivery;
 mod feed;
 mod layer;
-mod missing;
 pub(super) mod model;
 pub(super) mod reader;
 mod reason;

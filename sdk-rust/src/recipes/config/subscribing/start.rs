@@ -65,6 +65,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigTask<T> {
         });
         if let Some(cached) = self.cached() {
             feed.remember(&cached.layers, cached.cluster_id, cached.revision);
+            Box::pin(feed.compare_history(&cached.layers, cached.revision)).await;
         }
         let connected = connected.and_then(|()| feed.received());
 

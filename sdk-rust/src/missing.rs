@@ -1,18 +1,26 @@
-//! Tells a namespace that was emptied from one that a replaced store lacks (CF-28). Performs no I/O.
+//! Tells a namespace or a key that was deleted from one that a replaced store lacks (CF-28). Performs no I/O.
 
 use std::collections::BTreeMap;
 
+use crate::client::Client;
+
 /// A state of the store, as one client sees it.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Position {
+#[doc(hidden)]
+pub struct Position {
     /// 0 if it is unknown.
     pub cluster_id: u64,
-    /// See [`Client::store_epoch`](crate::Client::store_epoch).
+    /// Changes whenever the client finds the store replaced or restored.
     pub epoch: u64,
     pub revision: i64,
 }
 
 impl Position {
+    /// Returns the position of the response that a client has just received.
+    pub fn of(client: &Client, revision: i64) -> Self {
+        Self { cluster_id: client.cluster_id(), epoch: client.store_epoch(), revision }
+    }
+
     fn follows(self, earlier: Self) -> bool {
         let is_same_cluster = [0, self.cluster_id].contains(&earlier.cluster_id);
         is_same_cluster && self.epoch == earlier.epoch && self.revision >= earlier.revision
@@ -20,20 +28,27 @@ impl Position {
 }
 
 /// What a reader knows of a namespace that has existed.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Debug)]
 enum Sighting {
     Exists(Position),
     Missing,
 }
 
 /// The namespaces that have existed, and that nobody has deleted since.
-#[derive(Default)]
-pub(super) struct Sightings(BTreeMap<String, Sighting>);
+#[derive(Debug, Default)]
+#[doc(hidden)]
+pub struct Sightings(BTreeMap<String, Sighting>);
 
 impl Sightings {
     /// Records that a namespace exists.
     pub fn record(&mut self, namespace: &str, position: Position) {
         self.0.insert(namespace.to_owned(), Sighting::Exists(position));
+    }
+
+    /// Records that a namespace has vanished together with its store.
+    #[cfg(feature = "config")]
+    pub(crate) fn record_missing(&mut self, namespace: &str) {
+        self.0.insert(namespace.to_owned(), Sighting::Missing);
     }
 
     /// Records whether a namespace exists. Returns whether it has vanished together with its store.
