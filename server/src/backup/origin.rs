@@ -1,7 +1,7 @@
 //! The state from which a member was restored, for the comparison with `--backup-to` at its first start.
 //!
 //! ```text
-//! meta/restored   source u8 | revision | log index | revision after the bump      each i64 or u64, little-endian
+//! meta/restored   source u8 | revision | log index | revision after the bump | cluster id      each i64 or u64, little-endian
 //! ```
 
 use bytes::{Buf as _, BufMut as _};
@@ -25,9 +25,10 @@ pub(crate) enum RestoreSource {
 pub(crate) struct RestoreOrigin {
     pub source: RestoreSource,
     pub revision: i64,
-    /// `u64::MAX` for etcd's format, whose log is another one.
     pub index: u64,
     pub bumped_revision: i64,
+    /// The cluster whose log `index` refers to; 0 for etcd's format, which has another log.
+    pub cluster_id: u64,
 }
 
 impl RestoreOrigin {
@@ -37,6 +38,7 @@ impl RestoreOrigin {
         row.put_i64_le(self.revision);
         row.put_u64_le(self.index);
         row.put_i64_le(self.bumped_revision);
+        row.put_u64_le(self.cluster_id);
         batch.put(Family::Meta, ROW, &row);
     }
 
@@ -51,6 +53,7 @@ impl RestoreOrigin {
                 revision: row.try_get_i64_le().ok()?,
                 index: row.try_get_u64_le().ok()?,
                 bumped_revision: row.try_get_i64_le().ok()?,
+                cluster_id: row.try_get_u64_le().ok()?,
             })
         };
         Ok(engine.get(Family::Meta, ROW)?.and_then(decode))

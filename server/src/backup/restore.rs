@@ -14,12 +14,15 @@ use sha2::{Digest as _, Sha256};
 
 use super::capture::puts;
 use super::catalogue::bump_above;
+use super::catalogue::time;
 use super::destination::{self, Destination, OUTAGE};
 use super::envelope::{self, Key};
 use super::loader::Loader;
 use super::{BackupError, History, Object, Provenance, Replay, Result, Target};
 
 type Visit<'a> = dyn FnMut(Family, &[u8], &[u8]) -> Result<()> + 'a;
+
+const REPEAT_REVOCATIONS: &str = "repeat the revocations of users and tokens";
 
 /// A destination and its keys. Its calls block, and must not run on an asynchronous runtime.
 pub struct Repository {
@@ -149,7 +152,7 @@ impl Repository {
             history,
             target,
             later_users: None,
-            warning: None,
+            warnings: Vec::new(),
         })
     }
 }
@@ -176,7 +179,7 @@ pub struct Plan {
     target: Target,
     /// The users at the end of the history, if the target lies before that.
     later_users: Option<Auth>,
-    warning: Option<String>,
+    warnings: Vec<String>,
 }
 
 impl Plan {
@@ -190,18 +193,38 @@ impl Plan {
         let history = history.unwrap_or_default();
         let reached = self.chain.iter().rfind(|object| self.target.includes(object));
         let is_later = |index: u64| reached.is_none_or(|reached| reached.point.index < index);
-        let Some(newest) = history.newest_restorable().filter(|newest| is_later(newest.point.index)) else {
-            return Ok(());
-        };
+        let newest = history.newest_restorable();
+        let mut known_index = newest.map_or(0, |newest| newest.point.index);
 
-        let (latest, failure) = Replay::new(&self.repository, &history).latest_users(&newest);
-        self.later_users = latest.filter(|(index, _)| is_later(*index)).map(|(_, users)| users);
-        if let Some(error) = failure {
-            if error.is_outage {
-                return Err(error);
+        if let Some(newest) = newest.filter(|newest| is_later(newest.point.index)) {
+            let (latest, failure) = Replay::new(&self.repository, &history).latest_users(&newest);
+            self.later_users = latest.filter(|(index, _)| is_later(*index)).map(|(_, users)| users);
+            if let Some(error) = failure {
+                if error.is_outage {
+                    return Err(error);
+                }
+                self.warnings.push(format!("{REPEAT_REVOCATIONS} from this backup on: {error}"));
+                known_index = u64::MAX;
             }
-            self.warning =
-                Some(format!("repeat the revocations of users and tokens from this backup on: {error}"));
+        }
+        if let Some(newest) = newest
+            && history.objects.iter().any(|object| object.point.index > known_index)
+        {
+            let since = time(newest.time_ms);
+            self.warnings
+                .push(format!("{REPEAT_REVOCATIONS} since {since}, because a change file is missing"));
+        }
+
+        // Those may belong to other clusters, so their users don't apply. Credentials may be unable to list them.
+        let all = self.repository.list_with_siblings().unwrap_or_default();
+        let first = history.objects.first();
+        let is_later_history = |other: &&History| {
+            other.is_written()
+                && other.objects.first() != first
+                && other.last_written_ms() > history.last_written_ms()
+        };
+        if let Some(later) = all.iter().rfind(is_later_history) {
+            self.warnings.push(format!("{REPEAT_REVOCATIONS} of later histories, such as {}", later.name));
         }
         Ok(())
     }
@@ -299,7 +322,7 @@ impl Plan {
 
     /// Applies the later revocations to the loaded users, and returns a warning for each.
     fn revoke(&self, engine: &dyn Engine) -> Result<Vec<String>> {
-        let mut warnings = Vec::from_iter(self.warning.clone());
+        let mut warnings = self.warnings.clone();
         let Some(later) = &self.later_users else { return Ok(warnings) };
 
         // A new row would hide that these users have lost theirs.

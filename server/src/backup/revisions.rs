@@ -13,10 +13,12 @@ use super::schedule::in_time;
 use super::{History, Repository, Result};
 use crate::config::Backups;
 
-/// Longest delay of the first start after a recovery.
+/// Longest wait for the listing at the first start after a recovery.
 const LIST_TIME_MAX: Duration = Duration::from_secs(15);
-/// Longest delay of any start.
+/// Longest wait for the record at any other start.
 const RECORD_TIME_MAX: Duration = Duration::from_secs(5);
+/// Longest wait for the record at the first start after a recovery, where it matters most.
+const FIRST_RECORD_TIME_MAX: Duration = Duration::from_secs(120);
 /// Records are rounded down to this, so that restarts add no objects. The margin of `bump_above` is five times as large.
 const RECORD_STEP: i64 = RECOVERY_REVISION_BUMP.cast_signed() / 10;
 
@@ -33,14 +35,17 @@ pub(crate) fn list_before_recovery(settings: &Backups) -> Result<Vec<History>> {
 /// Stores `revision`, rounded down to [`RECORD_STEP`], as an empty object at the destination. Logs a failure.
 ///
 /// Every start calls this: a member that joins or restarts cannot tell whether a recovery was recorded.
-pub(crate) fn record_revision(settings: &Backups, revision: i64) {
+pub(crate) fn record_revision(settings: &Backups, revision: i64, is_recovery: bool) {
     if settings.to.is_empty() || revision < RECORD_STEP {
         return;
     }
 
     let url = settings.to.clone();
     let name = format!("{REVISION_PREFIX}{:012}", revision - revision % RECORD_STEP);
-    let recorded = in_time(RECORD_TIME_MAX, move || {
+    if is_recovery {
+        tracing::info!(revision, "recording the revision at --backup-to before serving");
+    }
+    let recorded = in_time(if is_recovery { FIRST_RECORD_TIME_MAX } else { RECORD_TIME_MAX }, move || {
         let destination = Repository::new(&url, &[])?.destination;
         let exists = || destination.check_exists(&name).is_ok();
         // The upload can collide with that of another member.

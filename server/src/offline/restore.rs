@@ -189,10 +189,12 @@ fn create(
         RestoreRow::End => {
             let mut before =
                 Applied::load(&kept_rows).map_err(|error| error.to_string())?.ok_or("no applied position")?;
-            let index = if is_from_etcd { u64::MAX } else { before.index.0 };
+            let cluster_id = if is_from_etcd { 0 } else { before.cluster_id.0 };
+            let index = before.index.0;
             let unbumped = before.revision;
             revision = before.bump_revision(changes.revision_bump).ok_or("revision bump is too large")?;
-            RestoreOrigin { source, revision: unbumped, index, bumped_revision: revision }.put(batch);
+            RestoreOrigin { source, revision: unbumped, index, bumped_revision: revision, cluster_id }
+                .put(batch);
 
             let members = cluster.members.clone();
             let format = rows::restored_entry_format(&kept_rows).map_err(|error| error.to_string())?;

@@ -157,6 +157,7 @@ pub fn open(
         "opened the data directory"
     );
 
+    let is_recovery = forced.is_some() || (!is_new && !dir.has_started());
     let generation = next_generation(&dir)?;
     Ok(OpenedStore {
         dir: Arc::new(dir),
@@ -168,6 +169,7 @@ pub fn open(
         contacts: new_member.map_or_else(Vec::new, |new_member| new_member.contacts),
         disks,
         is_forced: forced.is_some(),
+        is_recovery,
         has_bootstrapped,
         placeholder: None,
     })

@@ -2,7 +2,7 @@
 
 usage: sdk_peer.py ENDPOINTS NAME OTHER
 
-It prints `ready` once it has met the other one in each recipe, and counts under a shared lock until the key `stop` exists.
+It prints `ready` once it has met the other one in each recipe, and counts under a shared lock until `stop` exists.
 """
 
 import sys
@@ -36,7 +36,7 @@ def main() -> None:
         balancer = client.registry("prod").balancer(other)
         client.config(name).set("password", f"of {name}")
         config = client.config(other).typed(Settings)
-        wait_for(lambda: balancer.instances() and config.current.password == f"of {other}")
+        wait_for(lambda: balancer.instances and config.current.password == f"of {other}")
         print("ready", flush=True)
 
         count = 0

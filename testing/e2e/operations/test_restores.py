@@ -21,7 +21,7 @@ import zlib
 
 import pytest
 from harness import FOLKMOOT, start_all, until
-from test_backups import RARELY, files, histories, key_file, restored
+from test_backups import RARELY, files, histories, key_file, restored, saved
 from test_inspect import expect
 from test_migration import PLAIN, QUICK, database, programs, row, save, signed
 
@@ -215,7 +215,7 @@ def test_revisions_grow_through_repeated_restores_of_one_history(site, url):
         member.stop()
 
     late = document(site, "snapshot", "restore", first["url"], *site.member().identity(), "--bump-revision", BUMP)
-    assert late["revision"] // BUMP == 1 and f"--bump-revision {4 * BUMP}" in late["warnings"][0]
+    assert late["revision"] // BUMP == 1 and f"--bump-revision {4 * BUMP}" in late["warnings"][-1]
 
 
 def test_revisions_grow_through_recoveries_that_die_before_their_first_backup(site, url):
@@ -335,15 +335,54 @@ def test_access_that_was_revoked_after_the_restored_revision_stays_revoked(site,
     assert all("v" in undone.run("get", "k", "--user", user) for user in revoked)
 
 
+def test_a_restore_warns_of_revocations_that_it_cannot_know(site, url):
+    member = site.member().start("--backup-to", url, "--backup-changes-interval=50ms")
+    saved(site, url, 1)
+    for _ in range(3):
+        saved(site, url, member.put("k", "v"))
+    member.stop()
+    (history,) = (site.folder / "backups").glob("2*")
+    files(site, "changes")[1].unlink()
+
+    def warnings():
+        return document(site, "backup", "restore", history, "--rev=2", *site.member().identity())["warnings"]
+
+    assert ["a change file is missing" in warning for warning in warnings()] == [True]
+    copy = site.member()
+    site.run("backup", "restore", history, "--rev=2", *copy.identity())
+    copy.start("--backup-to", url).run("backup", "now")
+    assert any("later histories" in warning for warning in warnings())
+
+
+@pytest.mark.parametrize("kind", ["etcd's format", "another cluster"])
+def test_a_file_whose_position_does_not_compare_needs_consent(site, url, kind):
+    member = site.member(flags=["--backup-to", url]).start()
+    member.run("user", "add", "eve:secret")
+    if kind == "another cluster":
+        other = site.member().start()
+        for _ in range(20):
+            other.put("k", "v")
+        other.run("snapshot", "save", "one.db")
+    else:
+        site.run("--endpoints", member.endpoint, "snapshot", "save", "one.db", program=site.link("etcdctl"))
+    member.run("user", "delete", "eve")
+    member.run("backup", "now")
+    member.stop()
+
+    shutil.rmtree(member.data_dir)
+    site.run("snapshot", "restore", "one.db", *member.identity())
+    member.start(re.search(r"--abandon-history=[\w.-]+", refusal(member))[0])
+
+
 def test_a_member_without_a_quorum_leaves_a_newer_snapshot_alone(site):
     first, *others = start_all(site.cluster(flags=QUICK))
     first.run("snapshot", "save", "one.db")
-    saved = (site.folder / "one.db").read_bytes()
+    before = (site.folder / "one.db").read_bytes()
     for member in others:
         member.kill()
 
     assert "--data-dir" in first.run("snapshot", "save", "one.db", fails=True)
-    assert (site.folder / "one.db").read_bytes() == saved
+    assert (site.folder / "one.db").read_bytes() == before
 
 
 def test_a_survivor_is_not_forced_while_another_has_more(site):

@@ -110,6 +110,19 @@ def test_a_burst_of_slow_down_fails_no_backup_and_no_restore(site, bucket):
     assert not bucket.throttled
 
 
+def test_a_restored_member_serves_only_once_its_revision_is_recorded(site, bucket):
+    member = site.member().start("--backup-to", URL)
+    member.run("backup", "now")
+    member.kill()
+    copy = site.member()
+    site.run("backup", "restore", URL, *copy.identity())
+
+    # The pauses between these add up to more than an ordinary start waits.
+    bucket.throttled = ["PUT .*/revision-"] * 2 * FAILURES_IN_A_ROW
+    copy.start("--backup-to", URL)
+    assert "cluster/revision-001000000000" in bucket.objects
+
+
 def test_a_download_resumes_however_often_it_is_cut(site, bucket):
     member = site.member().start("--backup-to", URL)
     member.put("key", random.Random(1).randbytes(70_000))

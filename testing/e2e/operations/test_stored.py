@@ -1,4 +1,4 @@
-"""What any format has stored opens whole, and this build writes exactly the newest format (docs/reference/stability.md)."""
+"""What any format has stored opens whole, and this build writes exactly the newest one (see stability.md)."""
 
 import base64
 import json

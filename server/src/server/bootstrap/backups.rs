@@ -181,7 +181,9 @@ pub(super) fn restore_advice(config: &Config, cluster: &InitialCluster, historie
     let commands = Vec::from_iter(histories.iter().map(|history| {
         format!("`{}` for {}", restore_command(config, cluster, &history.name), history.summary())
     }));
-    format!("move its {directories} aside, run {}, and repeat this start", commands.join(" or "))
+    // A member that is restored after the others have started would get a larger bump.
+    let when = if cluster.members.len() > 1 { " once all members are restored" } else { "" };
+    format!("move its {directories} aside, run {}, and repeat this start{when}", commands.join(" or "))
 }
 
 fn url_of(settings: &Backups, history: &str) -> String {

@@ -65,11 +65,17 @@ fn compare(
         .unwrap_or_else(|_| InitialCluster::alone(&config.name, &settings.advertise_peer));
     let restored = Applied { revision: origin.revision, index: LogIndex(origin.index), ..applied.clone() };
     let mut newer = competing(histories, &cluster);
-    newer.retain(|history| origin.source == RestoreSource::File && history.is_ahead_of(&restored));
+    // Positions compare only within one cluster.
+    let is_covered = |history: &History| {
+        history.cluster.as_ref().is_some_and(|writer| writer.id == origin.cluster_id)
+            && !history.is_ahead_of(&restored)
+    };
+    newer.retain(|history| origin.source == RestoreSource::File && !is_covered(history));
 
     match missing_consent(&config.backups, histories).filter(|_| !newer.is_empty()) {
         Some(consent) => Some(format!(
-            "the backups have changes after its revision {}: {}; to drop those changes instead, {}add \
+            "the backups may have keys, users or leases that its snapshot of revision {} lacks: {}; to keep the \
+             snapshot instead, {}add \
              --abandon-history={consent}",
             origin.revision,
             restore_advice(config, &cluster, &newer),

@@ -98,7 +98,7 @@ fn a_lease_is_kept_alive_when_the_leader_is_lost() {
 }
 
 #[test]
-fn the_last_of_three_members_serves_reads_and_snapshots() {
+fn the_last_of_three_members_serves_reads_but_no_snapshot() {
     let mut members = Members::start(3, "one");
     run_text(&members.endpoints(), ["put", "a", "1"]);
     let endpoints = members.endpoints();
@@ -114,8 +114,8 @@ fn the_last_of_three_members_serves_reads_and_snapshots() {
     let folder = tempfile::tempdir().expect("a temporary directory");
     let file = folder.path().join("backup.db");
     let file = file.to_str().expect("is text");
-    assert!(run_text(&last, ["snapshot", "save", file]).starts_with("Snapshot saved at "));
-    assert!(run_text(&last, ["snapshot", "status", file]).starts_with("valid"));
+    let mut save = support::folkmoot(["snapshot", "save", file, "--endpoints", &last]);
+    assert!(failure(&support::run(&mut save, ""), 1).contains("--data-dir"));
     let mut status = support::folkmoot(["endpoint", "status", "--endpoints", &endpoints]);
     let output = support::run(&mut status, "");
     assert!(String::from_utf8_lossy(&output.stdout).contains(&format!("\n{last} ")), "{output:?}");

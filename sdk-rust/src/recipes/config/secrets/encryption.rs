@@ -171,7 +171,7 @@ impl Encryption<'_> {
         // Earlier builds left the namespace out of the fingerprint, too.
         if Some(Ciphertext::parse(ciphertext)?.fingerprint) == self.recipients.fingerprint().as_deref() {
             if !self.keyring.accepts_unbound {
-                return Err(UNBOUND.to_owned());
+                return Err(format!("{UNBOUND}; to roll back to such a secret, pass --release and the key"));
             }
             let advice = "cannot bind a secret of an earlier build to its namespace";
             return self
