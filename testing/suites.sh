@@ -89,6 +89,7 @@ go_test() { with_binary go test -C sdk-go -vet=off -count=1 "$@"; }
 maven_test() { with_binary with_library with_maven mvn --batch-mode --no-transfer-progress "$@" surefire:test; }
 console_test() { (cd console && FOLKMOOT=$FOLKMOOT with_node npm test --silent -- "$@"); }
 
+lint_others() { with_maven with_node with_python without_cgo python "$@"; }
 ruff_check() {
   with_python ruff format --check --quiet "${@:-.}"
   with_python ruff check --quiet "${@:-.}"

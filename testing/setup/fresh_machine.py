@@ -2,8 +2,8 @@
 
 usage: fresh_machine.py [root] [user]
 
-The machine gets Rust, this working tree and the compilers' caches from the host, and nothing else. Root starts with only
-make. The user has the packages that the guide lists, Python 3.10, and a proxy that refuses local addresses.
+The machine gets Rust, this working tree and the compilers' caches from the host, and nothing else. Root starts with
+only make. The user has the packages that the guide lists, Python 3.10, and a proxy that refuses local addresses.
 """
 
 import os
