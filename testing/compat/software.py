@@ -5,7 +5,7 @@ usage: testing/compat/software.py [--only NAME]... COMMAND [ARGUMENT]...
 
 COMMAND starts one member and accepts etcd's flags, such as `folkmoot serve` or `etcd`. The programs are in the folders
 beside this file; README.md describes them. Their packages are installed below COMPAT_CACHE (default: .cache beside this
-file). A program whose language is not installed is skipped, or fails if the variable CI is set.
+file). A program whose language is not installed fails.
 """
 
 import argparse
@@ -102,11 +102,11 @@ def revive(members):
 
 
 def run(name, members):
-    """Runs a program. Returns "ok", "FAILED" or "skipped", and its summary or its output."""
+    """Runs a program. Returns "ok" or "FAILED", and its summary or its output."""
     try:
         command = PROGRAMS[name](name)
     except Missing as missing:
-        return "FAILED" if os.environ.get("CI") else "skipped", str(missing)
+        return "FAILED", str(missing)
     except subprocess.SubprocessError as error:
         return "FAILED", f"cannot install its packages: {error}"
     revive(members)
@@ -138,7 +138,7 @@ def main():
     if not options.command:
         parser.error("COMMAND is missing")
     CACHE.mkdir(parents=True, exist_ok=True)
-    count = {"ok": 0, "FAILED": 0, "skipped": 0}
+    count = {"ok": 0, "FAILED": 0}
     exit_on_signals()
     with Site() as site:
         members = site.cluster(3, options.command)
@@ -146,7 +146,7 @@ def main():
             outcome, text = run(name, members)
             count[outcome] += 1
             print(f"{outcome:7} {name:10} {text}", flush=True)
-    print(f"{count['ok']} passed, {count['FAILED']} failed, {count['skipped']} skipped")
+    print(f"{count['ok']} passed, {count['FAILED']} failed")
     sys.exit(1 if count["FAILED"] else 0)
 
 

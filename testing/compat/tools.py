@@ -407,14 +407,11 @@ def main(site):
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("folkmoot", type=os.path.abspath)
     parser.add_argument("etcd", type=os.path.abspath, help="etcd 3.7, which writes the files for etcdutl")
-    parser.add_argument("tools", help="folder of etcdctl and etcdutl 3.7; empty if they cannot be built")
+    parser.add_argument("tools", help="folder of etcdctl and etcdutl 3.7")
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--random", type=int, default=100, help="number of lines with random combinations of flags")
     parser.add_argument("--only", default="", help="run only the lines that match this pattern")
     options = parser.parse_args()
-    if not options.tools:
-        print("skipped: etcdctl and etcdutl 3.7 are missing")
-        return bool(os.environ.get("CI"))
     tools = Path(options.tools).resolve()
     work = site.folder
     sides = [

@@ -10,7 +10,6 @@ import shlex
 import signal
 import subprocess
 
-import pytest
 from harness import FOLKMOOT, HOST, ROOT, until
 
 CHART = ROOT / "deploy/chart"
@@ -28,7 +27,7 @@ def run(*words, stdin="", **options):
 @functools.cache
 def tool(name):
     folder = run(ROOT / "scripts/setup", "which-deploy-tools").strip()
-    return f"{folder}/{name}" if folder else pytest.skip("needs micromamba")
+    return f"{folder}/{name}"
 
 
 def release(folder, *kinds):

@@ -13,10 +13,6 @@ from bench_stm import WRITERS, start_writers, total
 # Seconds for which a call must stay blocked. A slow machine can only hide a failure.
 MOMENT = 0.1
 
-pytestmark = pytest.mark.skipif(
-    not os.path.exists(os.environ["GO_RECIPES"]) and not os.environ.get("CI"), reason="Go is not installed"
-)
-
 
 class Go:
     """A client in Go, whose recipes have the name `shared`."""

@@ -5,7 +5,6 @@ from __future__ import annotations
 
 import argparse
 import multiprocessing
-import os
 import shutil
 import signal
 import subprocess
@@ -122,8 +121,7 @@ def main() -> int:
         print(*plans, sep="\n")
         return 0
     if sys.platform != "linux":
-        print("skipped: the scenarios need Linux")
-        return int("CI" in os.environ)
+        sys.exit("the scenarios need Linux")
 
     exit_on_signals()
     with (
