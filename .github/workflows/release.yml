@@ -1,5 +1,5 @@
-# Builds and publishes a release from a tag. Started by hand, it builds and starts all binaries, and publishes nothing.
-# docs/internals/releasing.md is the checklist. This workflow has not run on a hosted runner yet.
+# Builds a release from a tag, and publishes it once a maintainer approves. Started by hand, it builds and starts all
+# binaries, and publishes nothing. docs/internals/releasing.md is the checklist. It has not run on a hosted runner yet.
 name: release
 
 on:
@@ -27,12 +27,29 @@ jobs:
   # A wrong tag fails here, and not after hours of compilation.
   check:
     runs-on: ubuntu-24.04
+    permissions:
+      contents: read
+      actions: read # the runs of CI, and the environments
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with: { persist-credentials: false }
       - run: scripts/publish check "$TAG"
         env:
           TAG: ${{ github.event_name == 'push' && github.ref_name || '' }}
+      - if: github.event_name == 'push'
+        run: scripts/publish gate
+        env:
+          GH_TOKEN: ${{ github.token }}
+
+  # Every job that publishes needs this one. It waits for a required reviewer of its environment.
+  approval:
+    if: github.event_name == 'push'
+    needs: server
+    runs-on: ubuntu-24.04
+    environment: approval
+    permissions: {}
+    steps:
+      - run: echo approved
 
   # ---- Build. No job for Linux waits for macOS or Windows. ----
 
@@ -139,8 +156,7 @@ jobs:
   # ---- Publish the server. This needs no account outside GitHub. ----
 
   github:
-    if: github.event_name == 'push'
-    needs: server
+    needs: approval
     runs-on: ubuntu-24.04
     permissions:
       contents: write # the release
@@ -159,8 +175,7 @@ jobs:
           GH_TOKEN: ${{ github.token }}
 
   image:
-    if: github.event_name == 'push'
-    needs: server
+    needs: approval
     runs-on: ubuntu-24.04
     permissions:
       contents: read
@@ -204,8 +219,7 @@ jobs:
   # ---- Publish the packages. A registry that the variable PUBLISH_TO doesn't name is skipped with a notice. ----
 
   go:
-    if: github.event_name == 'push'
-    needs: linux
+    needs: [approval, linux]
     runs-on: ubuntu-24.04
     permissions:
       contents: write # the tag of the module
@@ -217,8 +231,7 @@ jobs:
           GH_TOKEN: ${{ github.token }}
 
   crates:
-    if: github.event_name == 'push'
-    needs: linux
+    needs: [approval, linux]
     runs-on: ubuntu-24.04
     environment: release
     permissions:
@@ -238,8 +251,8 @@ jobs:
 
   # PyPI and RubyGems have a file for each platform. They get those that were built, and a rerun adds the others.
   pypi:
-    if: ${{ !cancelled() && github.event_name == 'push' && needs.start-linux.result == 'success' }}
-    needs: [start-linux, macos, windows]
+    if: ${{ !cancelled() && needs.approval.result == 'success' && needs.start-linux.result == 'success' }}
+    needs: [approval, start-linux, macos, windows]
     runs-on: ubuntu-24.04
     environment: release
     permissions:
@@ -256,8 +269,8 @@ jobs:
           PUBLISH_TO: ${{ vars.PUBLISH_TO }}
 
   rubygems:
-    if: ${{ !cancelled() && github.event_name == 'push' && needs.start-linux.result == 'success' }}
-    needs: [start-linux, macos]
+    if: ${{ !cancelled() && needs.approval.result == 'success' && needs.start-linux.result == 'success' }}
+    needs: [approval, start-linux, macos]
     runs-on: ubuntu-24.04
     environment: release
     permissions:
@@ -276,8 +289,7 @@ jobs:
 
   # A package on npm lists all platforms and a jar contains them. Neither can be replaced, so they wait for all.
   npm:
-    if: github.event_name == 'push'
-    needs: [start-linux, macos, windows]
+    needs: [approval, start-linux, macos, windows]
     runs-on: ubuntu-24.04
     environment: release
     permissions:
@@ -297,8 +309,7 @@ jobs:
 
   # Maven Central has no trusted publishing.
   maven:
-    if: github.event_name == 'push'
-    needs: [start-linux, macos, windows]
+    needs: [approval, start-linux, macos, windows]
     runs-on: ubuntu-24.04
     timeout-minutes: 120
     environment: release

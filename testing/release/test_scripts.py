@@ -4,8 +4,10 @@ import functools
 import hashlib
 import http.server
 import io
+import json
 import os
 import platform
+import re
 import shutil
 import subprocess
 import tarfile
@@ -119,6 +121,36 @@ def test_a_tag_passes_only_with_its_version_in_all_packages_and_without_a_notice
 
     assert run("scripts/version", "9.8.7", cwd=copy).returncode == 0
     assert "there is no release" in check("v9.8.7").stderr
+
+
+@pytest.mark.parametrize(
+    ("change", "error"),
+    [
+        ({}, ""),
+        ({"total_count": 0}, "CI has not passed"),
+        ({"protection_rules": [{"type": "wait_timer"}]}, "required reviewer"),
+        ({"enabled": False}, "SECURITY.md"),
+    ],
+)
+def test_a_tag_needs_a_passed_ci_a_reviewer_and_private_reports(tmp_path, change, error):
+    response = {"total_count": 1, "protection_rules": [{"type": "required_reviewers"}], "enabled": True} | change
+    (tmp_path / "gh").write_text(f"#!/bin/sh\necho '{json.dumps(response)}'\n")
+    (tmp_path / "gh").chmod(0o755)
+
+    result = run("scripts/publish", "gate", PATH=f"{tmp_path}:{os.environ['PATH']}")
+
+    assert result.returncode == bool(error) and error in result.stderr
+
+
+def test_each_job_that_publishes_waits_for_the_approval():
+    jobs = re.split(r"\n  (?=[\w-]+:\n)", (ROOT / ".github/workflows/release.yml").read_text())
+    publishing = [job for job in jobs if re.search("run: scripts/publish (?!check|gate)", job)]
+
+    assert len(publishing) == 9
+    for job in publishing:
+        assert re.search(r"needs: (\[?approval|image)", job), job
+        # Such a job would also run after a rejection.
+        assert "cancelled()" not in job or "needs.approval.result == 'success'" in job, job
 
 
 def test_one_command_changes_the_address_everywhere(copy):
