@@ -2,7 +2,7 @@
 version: 2
 updates:
   - package-ecosystem: github-actions
-    directory: /
+    directories: [/, /.github/actions/prepare]
     schedule: { interval: monthly }
     cooldown: { default-days: 7 }
     commit-message: { prefix: ci }

@@ -1,4 +1,4 @@
-# Runs the suites of `make test-all` with .ci/run. This workflow has not run on a hosted runner yet.
+# Runs the suites of `make test-all`, like .ci/run, but in parallel jobs. It has not run on a hosted runner yet.
 name: ci
 
 on:
@@ -14,38 +14,93 @@ concurrency:
   group: ci-${{ github.ref }}
   cancel-in-progress: ${{ github.event_name == 'pull_request' }}
 
+defaults:
+  run:
+    shell: bash
+
+env:
+  # Warnings are errors, and each new Rust has new ones. All workflows have the same version.
+  RUSTUP_TOOLCHAIN: 1.95.0
+
 jobs:
-  test:
+  plan:
     runs-on: ubuntu-24.04
-    timeout-minutes: 120
+    outputs:
+      jobs: ${{ steps.list.outputs.jobs }}
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with: { persist-credentials: false }
-      - uses: mamba-org/setup-micromamba@d7c9bd84e824b79d2af72a2d4196c7f4300d3476 # v3.0.0
-      - id: rust
-        run: |
-          rustup update stable
-          echo "version=$(rustc --version | cut -d ' ' -f 2)" >> "$GITHUB_OUTPUT"
-      # .ci/run keeps its working tree, the target directory and the newest etcd in the first folder.
-      - id: cache
-        uses: actions/cache/restore@27d5ce7f107fe9357f9df03efb73ab90386fccae # v5.0.5
-        with:
-          path: |
-            ~/.cache/folkmoot
-            ~/.cache/go-build
-          key: ci-${{ runner.arch }}-${{ steps.rust.outputs.version }}-${{ hashFiles('Cargo.lock') }}
-          restore-keys: ci-${{ runner.arch }}-${{ steps.rust.outputs.version }}-
-      - id: setup
-        run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" make setup-test-all
-      # The tests of a full disk mount a tmpfs, which needs root. In CI they fail without it.
-      - run: |
-          sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" .ci/run
-          sudo chown -R "$USER" ~/.cache/folkmoot ~/.cache/go-build
-      # Only main saves the cache, which takes gigabytes. Pull requests restore it.
-      - if: github.ref == 'refs/heads/main' && steps.cache.outputs.cache-hit != 'true'
+      - id: list
+        run: python3 testing/runner jobs | sed 's/^/jobs=/' >>"$GITHUB_OUTPUT"
+
+  test:
+    name: ${{ matrix.name }}
+    needs: plan
+    strategy:
+      fail-fast: false
+      matrix:
+        include: ${{ fromJSON(needs.plan.outputs.jobs) }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    env:
+      SUITES: ${{ matrix.suites }}
+    steps:
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+        with: { persist-credentials: false }
+      - id: prepare
+        uses: ./.github/actions/prepare
+      - if: ${{ !matrix.root }}
+        run: make suite NAME="$SUITES" TIMEOUT=1800
+      # These mount a tmpfs, or give a file away.
+      - if: matrix.root
+        run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" make suite NAME="$SUITES" TIMEOUT=1800
+      # Only one job on main saves the caches, which take gigabytes.
+      - if: github.ref == 'refs/heads/main' && matrix.name == 'tier-2-wait' && steps.prepare.outputs.cache-key
         uses: actions/cache/save@27d5ce7f107fe9357f9df03efb73ab90386fccae # v5.0.5
         with:
           path: |
             ~/.cache/folkmoot
             ~/.cache/go-build
-          key: ${{ steps.cache.outputs.cache-primary-key }}
+            target/debug/.fingerprint
+            target/debug/build
+            target/debug/deps/*.rlib
+            target/debug/deps/*.rmeta
+            target/debug/deps/*.so
+          key: ${{ steps.prepare.outputs.cache-key }}
+
+  # ---- These may fail. Remove `continue-on-error` from a system once it has passed. ----
+
+  newest-rust:
+    continue-on-error: true
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    env:
+      RUSTUP_TOOLCHAIN: stable
+    steps:
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+        with: { persist-credentials: false }
+      - uses: ./.github/actions/prepare
+      - run: make suite NAME=lint.rust
+
+  # Outside Debian and Ubuntu, `make run` only names the missing packages. These are those of the guide.
+  macos:
+    continue-on-error: true
+    runs-on: macos-15
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+        with: { persist-credentials: false }
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --no-self-update
+      - run: testing/setup/first_run.sh
+
+  fedora:
+    continue-on-error: true
+    runs-on: ubuntu-24.04
+    container: fedora:43
+    timeout-minutes: 90
+    steps:
+      - run: dnf install --assumeyes git make rustup
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+        with: { persist-credentials: false }
+      - run: rustup-init -y --profile minimal --default-toolchain "$RUSTUP_TOOLCHAIN"
+      - run: testing/setup/first_run.sh
