@@ -49,7 +49,7 @@ MEMBERS ?= 3
 NAME :=
 TIER :=
 
-.PHONY: run cluster test test-all test-nightly suite check lint fix bench clean help help-all setup build generators
+.PHONY: run cluster test test-all test-release test-nightly suite check lint fix bench clean help help-all setup build generators
 
 ##@ Folkmoot
 
@@ -71,17 +71,20 @@ test: setup-test runner-env ### test the server, the SDKs for Rust, Python, Node
 test-all: setup-test-all runner-env ### also test the JVM, Ruby, the console, operations and chaos, and run the lints
 	@$(RUN_SUITES) --names '$(NAME)' --tier 1 2
 
-test-nightly: runner-env ### run the long suites with fresh seeds, for an hour or by NAME (see testing/nightly.md)
+test-release: runner-env ### say whether this commit can be released; takes hours, needs root, and resumes
+	@$(RUNNER) release $(LANES:%=--lanes %) $(ARGS)
+
+test-nightly: runner-env ### list the long suites, or run some with a fresh seed: make test-nightly NAME=backups
 	@$(RUNNER) nightly --names '$(NAME)' $(LANES:%=--lanes %) $(ARGS)
 
 suite: runner-env ### list the test suites, or run some: make suite NAME=chaos ROUNDS=5
-	@$(RUN_SUITES) --names '$(NAME)' --tier $(TIER) $(if $(filter 1,$(NIGHTLY)),--nightly)
+	@$(RUN_SUITES) --names '$(NAME)' --tier $(TIER) $(if $(filter 1,$(LIST)),--list)
 
 check: setup-test console ### run only the tests that are closest to your change
 	scripts/check
 
 lint: runner-env ### check formatting, lints, generated code, links and dependencies
-	@$(RUN_SUITES) --names '*-lint'
+	@$(RUN_SUITES) --names lint
 
 fix: console/node_modules/.ready generators python-sync setup-go ### format, apply lint fixes and generate code
 	scripts/version --write
@@ -94,7 +97,7 @@ fix: console/node_modules/.ready generators python-sync setup-go ### format, app
 
 bench: runner-env ### compare Folkmoot with etcd, ZooKeeper, Consul and Redis, and write the results to docs/
 	@$(RUN_SUITES) --names bench
-	@ARGS= $(RUN_SUITES) --names bench-peers
+	@ARGS= $(RUN_SUITES) --names bench.peers
 
 clean: ## delete all that cargo has built
 	$(CARGO) clean

@@ -154,8 +154,6 @@ nav:
       - Verifier of certificates: ../crates/trust/README.md
       - Testing:
           - Test tools: ../testing/README.md
-          - Nightly tests: ../testing/nightly.md
-          - Test durations: ../testing/durations.md
           - Robustness checks of etcd: ../testing/faults/robustness/README.md
           - Power cuts: ../testing/faults/power_cuts/README.md
           - Conformance of the SDKs: ../testing/conformance/README.md

@@ -3,7 +3,7 @@
 # sources this file. It must run in bash 3.2, which macOS has.
 #
 # A tool counts as installed if it works, wherever it is. No package that starts a service is installed: SERVERS are
-# unpacked into the cache instead. The suite `fresh-machine` checks that.
+# unpacked into the cache instead. The suite `setup.fresh-machine` checks that.
 
 SERVERS=' redis-server haproxy prometheus '
 RUST_MINOR_MIN=$(sed -En 's/^rust-version = "1\.([0-9]+).*/\1/p' "${root:?}/Cargo.toml")

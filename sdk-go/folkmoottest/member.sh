@@ -1,6 +1,6 @@
 # shellcheck shell=sh
 # Runs one member for the fixtures of Python, Node, the JVM and Go. A Go module cannot embed a file from outside, so
-# sdk-go/folkmoottest has a copy of testkit/member.sh. `make suite NAME=go-lint` compares the two.
+# sdk-go/folkmoottest has a copy of testkit/member.sh. `make suite NAME=lint.go` compares the two.
 #
 # usage: sh member.sh BINARY
 #

@@ -35,7 +35,7 @@ def shell(script, folder):
 
 def setUpModule():
     compilers = list(filter(shutil.which, ["cc", "gcc", "clang", "ld", "make", "rustc", "cargo"]))
-    assert not compilers, f"system has compilers, run make suite NAME=installs found={compilers}"
+    assert not compilers, f"system has compilers, run make suite NAME=packages.installs found={compilers}"
 
 
 class Installation:

@@ -5,29 +5,37 @@ A suite that fails doesn't stop the others. The exit status is 1 if any failed.
 
 import argparse
 import contextlib
+import json
 import os
 import shlex
 import signal
 import sys
+import time
 
-import durations
+import jobs
 import nightly
 import output
+import release
 import suites as definitions
 from processes import stop_all_and_exit
 from running import Run, in_stages
+from suites import LONG_TIERS, TARGET
 
 
 def print_list(suites):
-    for tier, title in definitions.TIERS.items():
-        print(f"{title}:")
-        for suite in suites.values():
-            if suite.tier == tier:
-                name = f"{suite.name} +" if suite.nightly else suite.name
-                variables = [f"{key}={shlex.quote(str(value))}" for key, value in suite.variables.items() if value]
-                print(f"  {name:26}{suite.about}", *variables, sep="  ")
-        print()
-    print("Run one or more with `make suite NAME=chaos ROUNDS=5`. Those with + have a nightly form too: add NIGHTLY=1.")
+    for suite in suites.values():
+        if suite.name == suite.family:
+            print(f"{suite.name:22}{suite.tier!s:9}{suite.about}")
+            variants = [one for one in suites.values() if one.family == suite.name and one is not suite]
+            if variants:
+                print(" " * 30, *(one.name.removeprefix(suite.name) for one in variants))
+    print("\nRun one or more with `make suite NAME='chaos unit.slow' ROUNDS=5`. For their variables, add LIST=1.")
+
+
+def print_details(selected):
+    for suite in selected:
+        variables = [f"{key}={shlex.quote(str(value))}" for key, value in suite.variables.items()]
+        print(f"{suite.name:28}{suite.tier!s:8}", *filter(None, [suite.about, *variables]), sep="  ")
 
 
 def arguments_for(selected):
@@ -39,30 +47,27 @@ def arguments_for(selected):
 
     for suite in selected:
         if arguments and "$@" not in suite.command:
-            sys.exit(f"this suite takes no ARGS, `make suite` lists its variables name={suite.name}")
+            sys.exit(f"this suite takes no ARGS, LIST=1 lists its variables name={suite.name}")
     return arguments
 
 
 def run_suites(suites, options):
     if options.tier and options.names:
         sys.exit("a tier runs all of its suites: to select some, use `make suite NAME=...`")
-    names = [suite.name for suite in suites.values() if suite.tier in options.tier] + options.names.split()
-    if not names:
+    selected = definitions.of_tiers(suites, options.tier) + definitions.select(suites, options.names.split())
+    if options.list:
+        families = {suite.family for suite in selected or suites.values()}
+        return print_details(suite for suite in suites.values() if suite.family in families)
+    if not selected:
         return print_list(suites)
-    selected = definitions.select(suites, names)
-    if options.nightly:
-        selected = [suite.nightly_form() for suite in selected]
 
     arguments = arguments_for(selected)
-    run = Run(os.environ, durations.LOGS)
+    run = Run(os.environ, TARGET / "suites")
     selected = run.runnable(selected)
     is_live = len(selected) == 1
 
     def run_one(suite, is_idle=False):
-        result = run.suite(suite, arguments, options.timeout, is_live=is_live, is_idle=is_idle)
-        is_customised = arguments or options.nightly or os.environ.keys() & {"RELEASE", *suite.variables}
-        if not result.failure and not is_customised:
-            durations.remember(suite, result)
+        run.suite(suite, arguments, options.timeout, is_live=is_live, is_idle=is_idle)
 
     if run.build(selected):
         sys.exit("the build failed, so no suite has run")
@@ -76,23 +81,28 @@ def run_suites(suites, options):
 
 
 def run_nightly(suites, options):
-    forms = [suite.nightly_form() for suite in suites.values()]
-    scheduled = [suite for suite in forms if suite.tier == "nightly"]
-    if options.list:
-        return print(*(suite.name for suite in scheduled), sep="\n")
-
-    if options.names == "all":
-        selected = scheduled
-    elif options.names:
-        with_limit = {suite.name: suite for suite in forms if suite.minutes}
-        selected = definitions.select(with_limit, options.names.split(), "nightly suite")
-    else:
-        selected = nightly.oldest(scheduled, nightly.read(), options.minutes, options.lanes)
+    selected = definitions.select_long(suites, options.names.split(), options.exact)
     if not selected:
-        sys.exit("no suite is selected: give a NAME, or more --minutes")
+        print_details(definitions.of_tiers(suites, LONG_TIERS))
+        sys.exit("all of these take most of a day: select some with `make test-nightly NAME='chaos backups'`")
 
-    if nightly.run_all(selected, nightly.environment(forms), options.seed, options.lanes):
-        sys.exit(1)
+    seed = int(time.time()) if options.seed is None else options.seed
+    run = Run(nightly.environment(suites.values()), TARGET / "nightly")
+    nightly.run_all(run, run.runnable(selected), seed, options.lanes)
+
+    run.print_times()
+    for name in run.failed():
+        print(f"{name}: FAILED, to repeat it run: make test-nightly NAME={name} ARGS='--seed {seed}'")
+    sys.exit(1 if run.failed() else 0)
+
+
+def run_release(suites, options):
+    selected = definitions.of_tiers(suites, ["release"])
+    sys.exit(0 if release.check(selected, nightly.environment(suites.values()), options.seed, options.lanes) else 1)
+
+
+def print_jobs(suites, options):
+    print(json.dumps(jobs.divide(definitions.of_tiers(suites, LONG_TIERS if options.long else [1, 2]))))
 
 
 def at_least(minimum):
@@ -112,20 +122,25 @@ def main():
     run.set_defaults(action=run_suites)
     run.add_argument("--names", default="", help="run these suites, separated by spaces")
     run.add_argument("--tier", type=int, choices=[1, 2], nargs="*", default=[], help="run the suites of these tiers")
-    run.add_argument("--nightly", action="store_true", help="use the nightly form of each suite, and record nothing")
+    run.add_argument("--list", action="store_true", help="list their variants and variables instead")
     run.add_argument("--lanes", type=at_least(1), default=4, help="run this many suites at a time (default: 4)")
     run.add_argument("--timeout", type=int, metavar="SECONDS", help="stop a suite after this time (default: never)")
 
-    night = commands.add_parser("nightly", help="run nightly suites, and record their results")
+    night = commands.add_parser("nightly", help="run long suites with a fresh seed")
     night.set_defaults(action=run_nightly)
-    night.add_argument("--names", default="", help="run these suites, or 'all' (default: those with the oldest results)")
-    night.add_argument("--minutes", type=int, default=60, help="fill this time with the oldest suites (default: 60)")
+    night.add_argument("--names", default="", help="run the long variants of these suites, separated by spaces")
+    night.add_argument("--exact", action="store_true", help="don't add the variants of a suite")
     night.add_argument("--lanes", type=at_least(1), default=1, help="run this many suites at a time (default: 1)")
-    night.add_argument("--seed", type=at_least(0), help="start at this seed (default: the failed one, or the time)")
-    night.add_argument("--list", action="store_true", help="print the names of the nightly suites")
+    night.add_argument("--seed", type=at_least(0), help="start at this seed (default: the time)")
 
-    record = commands.add_parser("durations", help="write the latest times to testing/durations.md")
-    record.set_defaults(action=lambda suites, _: durations.record(suites.values()))
+    gate = commands.add_parser("release", help="run or resume the release set on this commit")
+    gate.set_defaults(action=run_release)
+    gate.add_argument("--lanes", type=at_least(1), default=2, help="run this many suites at a time (default: 2)")
+    gate.add_argument("--seed", type=at_least(0), help="start at this seed (default: the failed one, or the time)")
+
+    matrix = commands.add_parser("jobs", help="print the jobs of the workflows as JSON")
+    matrix.set_defaults(action=print_jobs)
+    matrix.add_argument("--long", action="store_true", help="those of the long suites, instead of tiers 1 and 2")
 
     options = parser.parse_args()
     os.chdir(definitions.ROOT)

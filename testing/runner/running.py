@@ -12,7 +12,7 @@ from processes import Result, execute
 from suites import STAGES, TARGET
 
 # These describe the call of make that started the runner, and would confuse a make that a suite starts.
-CALLER_VARIABLES = {"MAKEFLAGS", "MAKEOVERRIDES", "MFLAGS", "NAME", "TIER", "ARGS", "NIGHTLY", "TIMEOUT", "LANES"}
+CALLER_VARIABLES = {"MAKEFLAGS", "MAKEOVERRIDES", "MFLAGS", "NAME", "TIER", "ARGS", "LIST", "TIMEOUT", "LANES"}
 
 
 def clock(seconds):
@@ -37,7 +37,7 @@ class Run:
         Returns the result of the build that failed, or None.
         """
         for is_release, name in (False, "build"), (True, "release build"):
-            needs = dict.fromkeys(need for suite in suites if suite.release == is_release for need in suite.needs)
+            needs = dict.fromkeys(need for suite in suites if suite.optimised == is_release for need in suite.needs)
             if not needs:
                 continue
 
@@ -91,7 +91,7 @@ class Run:
     def suite(self, suite, arguments=(), timeout=None, is_live=False, is_idle=False):
         """Runs a suite. Unless its output is live, it goes to a log, which is printed if the suite fails."""
         environment = {name: str(value) for name, value in suite.variables.items()} | self.environment
-        if suite.release:
+        if suite.optimised:
             environment["RELEASE"] = "1"
         if "dist-binary" in suite.needs:
             environment.setdefault("FOLKMOOT", str(TARGET / "package/folkmoot"))

@@ -1,6 +1,7 @@
 """Tests the runner in a small repository whose suites pass, fail or hang on purpose, and checks the real suites."""
 
 import os
+import re
 import shutil
 import signal
 import subprocess
@@ -9,10 +10,9 @@ import tempfile
 import unittest
 from pathlib import Path
 
-import nightly
+import jobs
 import suites
-from nightly import History
-from suites import ROOT, Suite
+from suites import ROOT
 
 RUNNER = [sys.executable, "testing/runner"]
 MAKEFILE = """
@@ -29,23 +29,21 @@ HANG = "trap 'touch target/cleaned; exit' TERM; sleep 600 &"
 # The command of each suite, and its other keys.
 SUITES = {
     "passes": ['test "$SIZE $CI $#" = "full 1 0"', "variables.SIZE = 'small'", "nightly.variables.SIZE = 'full'"],
-    "prints": ['printf "<%s>" $SIZE "$@"', "like = 'passes'", "tier = 1"],
+    "prints": ['touch target/printed; printf "<%s>" $SIZE "$@"', "variables.SIZE = 'small'", "big.variables.SIZE = 9"],
+    "group": ["", "one.command = 'echo first'", "two.command = 'echo second'", "nightly.command = 'false'"],
     "fails": ["mkdir -p core/proptest-regressions; touch core/proptest-regressions/tree.txt; make broken; true"],
     "unbuilt": ["true", "needs = ['broken']"],
-    "ships": ['test "$(cat target/binary) ${BIN##*/}" = "1 release"', "needs = ['binary']", "release = true"],
+    "ships": ['test "$(cat target/binary) ${BIN##*/}" = "1 release"', "needs = ['binary']", "optimised = true"],
     "packaged": ['test "$FOLKMOOT" -ef target/package/folkmoot', "needs = ['dist-binary']"],
-    "edits": ["echo >> Makefile"],
     "hangs": [f"{HANG} wait"],
     "waits": [f"{HANG} echo > target/started; wait"],
-    "rare": ["test $START != 7 -o -e target/fixed"],
-    "overlaps": [f"! {' '.join(RUNNER)} nightly --seed 7 --names rare"],
     "sends": ["echo > target/pipe", "needs = ['pipe']"],
-    "receives": ["cat target/pipe; false", "needs = ['pipe']"],
-    "measures": ["grep 'sends.*passed' testing/nightly.md; grep 'receives.*FAILED' testing/nightly.md", "alone = true"],
+    "receives": ["cat target/pipe; sleep 0.2; touch target/received; false", "needs = ['pipe']"],
+    "measures": ["test -e target/received", "alone = true"],
     "chatty": ["seq 500; echo '12 passed, 1 skipped in 0.50s'; seq 501 900"],
     "noisy": ["seq 1000 1500; false"],
     "mounts": ["true", "needs = ['broken']", "linux = true"],
-    "later": ["test -e target/suites/prints.time", "stage = 'wait'"],
+    "later": ["test -e target/printed", "stage = 'wait'"],
 }
 
 
@@ -59,18 +57,14 @@ class InRepository(unittest.TestCase):
         self.definitions = self.root / "testing/suites.toml"
         with self.definitions.open("w") as file:
             for name, (command, *keys) in SUITES.items():
-                lines = [f"[{name}]", "about = ''", f"command = '''{command}'''", "nightly.minutes = 10", *keys]
-                print(*lines, sep="\n", file=file)
-        self.record = self.root / nightly.RECORD
-        self.record.touch()
-        (self.root / "testing/durations.md").touch()
+                lines = [f"[{name}]", "about = ''", "tier = 2", f"command = '''{command}'''", "nightly.minutes = 10"]
+                print(*lines, *keys, sep="\n", file=file)
         (self.root / "Makefile").write_text(MAKEFILE)
         (self.root / ".gitignore").write_text("target\n__pycache__\n")
 
         self.call("git", "init")
         self.call("git", "add", ".")
         self.commit_all()
-        self.commit = self.call("git", "rev-parse", "--short=8", "HEAD").stdout.strip()
 
     def call(self, *command, **variables):
         variables.setdefault("PATH", os.environ["PATH"])
@@ -86,8 +80,39 @@ class InRepository(unittest.TestCase):
         identity = ["-c", "user.name=test", "-c", "user.email=test@example.com"]
         self.call("git", *identity, "commit", "--allow-empty", "-am", "change")
 
-    def recorded(self, name):
-        return nightly.parse(self.record.read_text())[name]
+    def release_set(self, **commands):
+        """Commits a release set with these commands. Each notes its runs in target/runs."""
+        with self.definitions.open("a") as file:
+            for name, command in commands.items():
+                lines = [f"[{name}]", "about = ''", "tier = 'release'", "minutes = 1"]
+                print(*lines, f"command = '''echo {name} >> target/runs; {command}'''", sep="\n", file=file)
+        self.commit_all()
+
+    def release(self, *flags, **variables):
+        return self.call(*RUNNER, "release", "--lanes", "1", *flags, **variables)
+
+    def runs(self):
+        return (self.root / "target/runs").read_text().split()
+
+    def terminate_when_started(self, *arguments):
+        started = self.root / "target/started"
+        started.parent.mkdir()
+        os.mkfifo(started)
+        command, variables = [*RUNNER, *arguments], {"PATH": os.environ["PATH"]}
+        with subprocess.Popen(command, cwd=self.root, env=variables, stdout=subprocess.DEVNULL) as runner:
+            started.read_text()
+            runner.terminate()
+        self.assertEqual(runner.returncode, 128 + signal.SIGTERM)
+
+    def test_a_variant_replaces_keys_of_its_suite(self):
+        self.assertIn("<9>", self.suite("prints.big").stdout)
+        self.assertRegex(self.suite("prints", "--list").stdout, r"prints\.big +2 +SIZE=9")
+
+    def test_a_suite_without_a_command_runs_its_variants_of_that_tier(self):
+        result = self.suite("group")
+
+        self.assertEqual(result.returncode, 0)
+        self.assertLessEqual({"first", "second"}, set(result.stdout.splitlines()))
 
     def test_a_suite_gets_the_callers_variables_and_arguments(self):
         self.assertIn("<small>", self.suite("prints").stdout)
@@ -103,7 +128,7 @@ class InRepository(unittest.TestCase):
 
     def test_a_mistake_in_a_definition_is_refused(self):
         valid = self.definitions.read_text()
-        for mistake in "teir = 1", "tier = 3", "like = 'nothing'", "nightly.comand = ''":
+        for mistake in "teir = 1", "x.tier = 3", "release.about = ''", "nightly.comand = ''", "x.command = ''":
             self.definitions.write_text(valid + mistake)
             self.assertIn("name=later", self.suite("prints").stderr)
 
@@ -145,13 +170,6 @@ class InRepository(unittest.TestCase):
     def test_a_stage_waits_for_the_one_before(self):
         self.assertEqual(self.suite("later prints").returncode, 0)
 
-    def test_durations_are_only_written_on_request(self):
-        self.suite("", "--tier", "1")
-        self.assertEqual(self.call("git", "status", "--porcelain").stdout, "")
-
-        self.call(*RUNNER, "durations")
-        self.assertIn("| `prints` | 1 | 0:", (self.root / "testing/durations.md").read_text())
-
     def test_a_suite_that_hangs_cleans_up_and_fails(self):
         result = self.suite("hangs prints", "--timeout", "3")
 
@@ -160,73 +178,64 @@ class InRepository(unittest.TestCase):
         self.assertIn("stopped after the timeout: sleep 600", result.stdout)
         self.assertTrue((self.root / "target/cleaned").exists())
 
-    def test_a_failure_is_recorded_and_does_not_stop_the_next_suite(self):
-        result = self.nightly("fails passes", "--seed", "7")
+    def test_a_long_run_names_the_seed_of_a_failure_and_goes_on(self):
+        result = self.nightly("fails unbuilt passes", "--seed", "7")
 
         self.assertEqual(result.returncode, 1)
-        self.assertIn("make test-nightly NAME=fails ARGS='--seed 7'", result.stdout)
-        self.assertTrue(self.recorded("fails").is_failing())
-        self.assertEqual(self.recorded("fails").last_green, "never")
-        self.assertTrue(self.recorded("passes").last_green.startswith(self.commit))
+        for name in "fails", "unbuilt":
+            self.assertIn(f"make test-nightly NAME={name}.nightly ARGS='--seed 7'", result.stdout)
+        self.assertIn("passes.nightly: passed", result.stdout)
 
-    def test_a_failed_build_is_recorded_and_does_not_stop_other_nightly_suites(self):
-        self.assertEqual(self.nightly("unbuilt passes").returncode, 1)
-
-        self.assertTrue(self.recorded("unbuilt").is_failing())
-        self.assertTrue(self.recorded("passes").last_green.startswith(self.commit))
-
-    def test_a_later_run_reports_a_suite_that_still_fails(self):
-        self.nightly("fails")
-        self.assertIn("fails: not run now, and its latest run failed", self.nightly("passes").stdout)
-
-    def test_only_the_seed_that_failed_ends_a_failure_and_only_on_a_later_commit(self):
-        self.nightly("rare", "--seed", "7")
-        self.assertEqual(self.nightly("rare").returncode, 1)
-        self.assertIn("NOT RECORDED, because seed 7", self.nightly("rare", "--seed", "8").stdout)
-        self.assertEqual(self.recorded("rare").failing_seed(), 7)
-
-        (self.root / "target/fixed").touch()
-        self.assertIn("NOT RECORDED, because it has failed on this commit", self.nightly("rare").stdout)
-        self.assertTrue(self.recorded("rare").is_failing())
-
-        self.commit_all()
-        self.nightly("rare")
-        self.assertFalse(self.recorded("rare").is_failing())
-
-    def test_a_pass_on_an_older_commit_does_not_end_a_failure(self):
-        self.commit_all()
-        self.nightly("rare", "--seed", "7")
-
-        self.call("git", "checkout", "HEAD~1")
-        (self.root / "target/fixed").touch()
-        self.assertIn("rare: passed", self.nightly("rare").stdout)
-        self.assertTrue(self.recorded("rare").is_failing())
-
-    def test_a_pass_does_not_erase_a_failure_of_an_overlapping_run(self):
-        self.nightly("overlaps rare", "--seed", "8")
-        self.assertEqual(self.recorded("rare").failing_seed(), 7)
+    def test_a_suite_without_a_long_run_is_refused_as_one(self):
+        self.assertIn("use `make suite NAME=prints.big`", self.nightly("prints.big").stderr)
 
     def test_lanes_run_suites_together_except_one_that_runs_alone(self):
         # The first two suites meet at a pipe, so neither can end without the other.
-        self.nightly("sends receives measures", "--lanes", "3")
+        result = self.nightly("sends receives measures", "--lanes", "3")
 
-        self.assertTrue(self.recorded("sends").last_green.startswith(self.commit))
-        self.assertTrue(self.recorded("receives").is_failing())
-        self.assertTrue(self.recorded("measures").last_green.startswith(self.commit))
+        for outcome in "sends.nightly: passed", "receives.nightly: FAILED", "measures.nightly: passed":
+            self.assertIn(outcome, result.stdout)
 
-    def test_a_terminated_run_stops_its_suite_and_records_nothing(self):
-        started = self.root / "target/started"
-        started.parent.mkdir()
-        os.mkfifo(started)
-        command = [*RUNNER, "nightly", "--names", "waits passes"]
-        variables = {"PATH": os.environ["PATH"]}
-        with subprocess.Popen(command, cwd=self.root, env=variables, stdout=subprocess.DEVNULL) as runner:
-            started.read_text()
-            runner.terminate()
+    def test_the_release_set_repeats_only_what_has_not_passed_on_this_commit(self):
+        self.release_set(good="true", bad="test -e target/fixed")
+        result = self.release()
+        self.assertEqual(result.returncode, 1)
+        self.assertIn("NOT READY: `make test-release` runs these again: bad.", result.stdout)
 
-        self.assertEqual(runner.returncode, 128 + signal.SIGTERM)
-        self.assertTrue((self.root / "target/cleaned").exists())
-        self.assertEqual(self.record.read_text(), "")
+        (self.root / "target/fixed").touch()
+        result = self.release()
+        self.assertEqual((result.returncode, self.runs()), (0, ["good", "bad", "bad"]))
+        self.assertRegex(result.stdout, "bad .* only in attempt 2")
+
+        self.commit_all()
+        self.assertNotIn("attempt", self.release().stdout)
+        self.assertEqual(self.runs()[3:], ["good", "bad"])
+
+    def test_a_seed_that_has_failed_stays_until_it_passes(self):
+        self.release_set(rare="test $START != 7 -o -e target/fixed")
+        self.release("--seed", "7")
+        self.commit_all()
+        self.assertEqual(self.release().returncode, 1)
+
+        (self.root / "target/fixed").touch()
+        self.commit_all()
+        self.assertIn("with seed 7:", self.release().stdout)
+        self.commit_all()
+        self.assertNotIn("with seed 7:", self.release().stdout)
+
+    def test_a_terminated_release_run_stops_its_suite_and_resumes_there(self):
+        self.release_set(first="true", second=f"test -e target/cleaned || {{ {SUITES['waits'][0]}; }}")
+        self.terminate_when_started("release", "--lanes", "1")
+
+        result = self.release()
+        self.assertEqual((result.returncode, self.runs()), (0, ["first", "second", "second"]))
+        self.assertNotIn("attempt", result.stdout)
+
+    def test_a_changed_tree_cannot_be_released(self):
+        self.release_set(edits="echo >> Makefile")
+
+        self.assertIn("FAILED with a change of the working tree", self.release().stdout)
+        self.assertIn("commit or stash", self.release().stderr)
 
     def test_options_of_make_do_not_hide_a_failure(self):
         for variable in "MAKEFLAGS", "GNUMAKEFLAGS":
@@ -236,56 +245,12 @@ class InRepository(unittest.TestCase):
         result = self.nightly("passes", SIZE="small", ARGS="-k nothing")
         self.assertEqual(result.returncode, 0, result.stdout)
 
-    def test_a_result_of_a_changed_command_is_not_recorded(self):
-        self.definitions.write_text(self.definitions.read_text().replace("make broken", "true"))
-
-        self.assertIn("fails: NOT RECORDED", self.nightly("fails").stdout)
-        self.assertEqual(self.record.read_text(), "")
-
-    def test_a_result_of_a_changed_tree_is_not_recorded(self):
-        # The first suite changes the tree, and the second starts on the changed one.
-        result = self.nightly("edits passes")
-
-        self.assertEqual(result.returncode, 0, result.stdout)
-        self.assertEqual(self.record.read_text(), "")
-
-    def test_a_malformed_row_is_refused(self):
-        for row in "| `passes` | never | failed |", "|`passes` | never | never |":
-            self.record.write_text(f"{row}\n")
-            self.assertIn("testing/nightly.md:1", self.nightly("passes").stderr)
-
-
-class Selection(unittest.TestCase):
-    def selected(self, limit, **latest):
-        """Returns the names that run in an hour, given each suite's latest run."""
-        candidates = [Suite(name, "", "", minutes=limit) for name in latest]
-        histories = {name: History(latest=run) for name, run in latest.items()}
-        return [suite.name for suite in nightly.oldest(candidates, histories, 60)]
-
-    def test_the_oldest_suites_that_fit_run_first(self):
-        names = self.selected(
-            40,
-            newest="2026-03-01 10:00, passed, 5 min, seed 1",
-            too_long="2026-02-01 10:00, passed, 40 min, seed 1",
-            old="2026-01-01 10:00, passed, 15 min, seed 1",
-            new="never",
-        )
-        self.assertEqual(names, ["new", "old", "newest"])
-
-    def test_a_suite_longer_than_the_hour_is_left_out(self):
-        self.assertEqual(self.selected(120, long="never", short="2026-01-01 10:00, passed, 1 min, seed 1"), ["short"])
-
-    def test_a_broken_suite_does_not_take_the_time_of_the_others(self):
-        broken = "2026-03-01 10:00, **FAILED** on 0123abcd, 90 min, seed 1"
-        healthy = "2026-01-01 10:00, passed, 5 min, seed 1"
-        self.assertEqual(self.selected(90, broken=broken, healthy=healthy), ["healthy"])
-
 
 class RealSuites(unittest.TestCase):
     """Finds mistakes in suites that rarely run."""
 
     def setUp(self):
-        self.suites = [form for suite in suites.load().values() for form in (suite, suite.nightly_form())]
+        self.suites = suites.of_tiers(suites.load(), suites.TIERS)
 
     def test_every_need_is_a_make_target(self):
         needs = {need for suite in self.suites for need in suite.needs}
@@ -295,12 +260,22 @@ class RealSuites(unittest.TestCase):
         for command in {suite.command for suite in self.suites}:
             subprocess.run(["bash", "-n", "-c", command], check=True)
 
-    def test_only_the_soak_test_may_take_more_than_an_hour(self):
-        long = {suite.name for suite in self.suites if suite.tier == "nightly" and suite.minutes > 60}
-        self.assertEqual(long, {"soak"})
+    def test_each_suite_is_in_one_job_which_has_root_only_if_it_needs_it(self):
+        found = [(name, job["root"]) for job in jobs.divide(self.suites) for name in job["suites"].split()]
+        self.assertCountEqual(found, [(suite.name, suite.root) for suite in self.suites])
 
-    def test_the_record_has_a_row_for_each_nightly_suite(self):
-        self.assertEqual(set(nightly.read()), {suite.name for suite in self.suites if suite.minutes})
+    def test_all_workflows_pin_the_same_rust(self):
+        workflows = (ROOT / ".github/workflows").iterdir()
+        versions = {re.search(r"\n  RUSTUP_TOOLCHAIN: ([\d.]+)\n", path.read_text())[1] for path in workflows}
+        self.assertEqual(len(versions), 1)
+
+    def test_the_repository_names_only_suites_that_exist(self):
+        pattern = r"make (suite|test-nightly) NAME=('[^']+'|[a-z*][a-z0-9.*-]*[a-z0-9*])"
+        command = ["git", "grep", "-ohE", pattern, "--", ".", ":!testing/runner"]
+        for line in subprocess.check_output(command, cwd=ROOT, text=True).splitlines():
+            with self.subTest(line):
+                select = suites.select_long if "test-nightly" in line else suites.select
+                self.assertTrue(select(suites.load(), line.partition("=")[2].strip("'").split()))
 
 
 if __name__ == "__main__":

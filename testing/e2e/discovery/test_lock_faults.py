@@ -1,7 +1,7 @@
 """Locks and `cas` through three agents, while agents and members are killed and paused.
 
 Each fault has its own two keys and its own sessions, so that its history stays short. All keys are read again at the
-end of the run, which finds a write that a later fault has lost. `make suite NAME=lock-faults` sets FAULTS and START.
+end of the run, which finds a write that a later fault has lost. `make suite NAME=consul.locks` sets FAULTS and START.
 """
 
 import base64

@@ -148,7 +148,7 @@ func (s *summary) print() bool {
 	}
 	if s.harmful != nil {
 		fmt.Println("seeds with findings:", s.harmful)
-		fmt.Printf("to repeat one: make suite NAME=attacks-generated ATTACK_SEEDS=%v ARGS='-v -memory %d -length %v'\n",
+		fmt.Printf("to repeat one: make suite NAME=attacks.generated ATTACK_SEEDS=%v ARGS='-v -memory %d -length %v'\n",
 			s.harmful[0], s.memoryBytes>>20, s.length)
 	}
 	return meetsAll
