@@ -62,6 +62,7 @@ cluster: build ### start three members on this machine (MEMBERS=5 for five)
 # testing/suites.toml defines the suites, and the runner makes the targets that they need. TIMEOUT limits each suite, in
 # seconds, and LANES is how many run at a time.
 RUNNER = $(TARGET)/runner/bin/python testing/runner
+LIST_FLAG = $(if $(filter 1,$(LIST)),--list)
 RUN_SUITES = $(RUNNER) run $(TIMEOUT:%=--timeout %) $(LANES:%=--lanes %)
 
 # Their setup comes first, so that one message lists all that is missing.
@@ -72,13 +73,13 @@ test-all: setup-test-all runner-env ### also test the JVM, Ruby, the console, op
 	@$(RUN_SUITES) --names '$(NAME)' --tier 1 2
 
 test-release: runner-env ### say whether this commit can be released; takes hours, needs root, and resumes
-	@$(RUNNER) release $(LANES:%=--lanes %) $(ARGS)
+	@$(RUNNER) release --names '$(NAME)' $(LIST_FLAG) $(LANES:%=--lanes %) $(ARGS)
 
 test-nightly: runner-env ### list the long suites, or run some with a fresh seed: make test-nightly NAME=backups
-	@$(RUNNER) nightly --names '$(NAME)' $(LANES:%=--lanes %) $(ARGS)
+	@$(RUNNER) nightly --names '$(NAME)' $(LIST_FLAG) $(LANES:%=--lanes %) $(ARGS)
 
 suite: runner-env ### list the test suites, or run some: make suite NAME=chaos ROUNDS=5
-	@$(RUN_SUITES) --names '$(NAME)' --tier $(TIER) $(if $(filter 1,$(LIST)),--list)
+	@$(RUN_SUITES) --names '$(NAME)' --tier $(TIER) $(LIST_FLAG)
 
 check: setup-test console ### run only the tests that are closest to your change
 	scripts/check

@@ -22,7 +22,7 @@ dist-binary: setup console zig
 	$(IN_PYTHON_ENV) scripts/dist --out $(DIST)
 
 dist: runner-env setup-etcd dist-binary ### build and test the binary to ship
-	FOLKMOOT=$(DIST) SEEDS=150 $(RUN_SUITES) --names 'differential crash tour'
+	FOLKMOOT=$(DIST) SEEDS=150 $(RUN_SUITES) --names 'differential crash docs'
 	@ls -lh $(DIST) $(DIST).debug
 
 # These targets compile nothing, so `sudo make install` needs no Rust. They take the release binary that was built last.

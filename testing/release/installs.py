@@ -1,6 +1,6 @@
 """Installs the command in every supported way, checks that all behave alike, and runs the README's example.
 
-The `installs` suite runs this in a Debian 11 without compilers and without a network. PACKAGES and SDKS name the
+The `packages.installs` suite runs this in a Debian 11 without compilers and without a network. PACKAGES and SDKS name the
 folders of the packages. That system has no pytest, so the file uses only the standard library of its Python 3.9.
 """
 

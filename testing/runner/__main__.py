@@ -82,9 +82,9 @@ def run_suites(suites, options):
 
 def run_nightly(suites, options):
     selected = definitions.select_long(suites, options.names.split(), options.exact)
-    if not selected:
-        print_details(definitions.of_tiers(suites, LONG_TIERS))
-        sys.exit("all of these take most of a day: select some with `make test-nightly NAME='chaos backups'`")
+    if options.list or not selected:
+        print_details(selected or definitions.of_tiers(suites, LONG_TIERS))
+        return print("\nRun some with `make test-nightly NAME='chaos backups'`. All of them take most of a day.")
 
     seed = int(time.time()) if options.seed is None else options.seed
     run = Run(nightly.environment(suites.values()), TARGET / "nightly")
@@ -92,12 +92,16 @@ def run_nightly(suites, options):
 
     run.print_times()
     for name in run.failed():
-        print(f"{name}: FAILED, to repeat it run: make test-nightly NAME={name} ARGS='--seed {seed}'")
+        print(f"{name}: FAILED, to repeat it run: make test-nightly NAME={name} ARGS='--exact --seed {seed}'")
     sys.exit(1 if run.failed() else 0)
 
 
 def run_release(suites, options):
     selected = definitions.of_tiers(suites, ["release"])
+    if options.names:
+        sys.exit("the release set runs as a whole: to select some, use `make test-nightly NAME=...`")
+    if options.list:
+        return print_details(selected)
     sys.exit(0 if release.check(selected, nightly.environment(suites.values()), options.seed, options.lanes) else 1)
 
 
@@ -129,12 +133,15 @@ def main():
     night = commands.add_parser("nightly", help="run long suites with a fresh seed")
     night.set_defaults(action=run_nightly)
     night.add_argument("--names", default="", help="run the long variants of these suites, separated by spaces")
+    night.add_argument("--list", action="store_true", help="list them instead")
     night.add_argument("--exact", action="store_true", help="don't add the variants of a suite")
     night.add_argument("--lanes", type=at_least(1), default=1, help="run this many suites at a time (default: 1)")
     night.add_argument("--seed", type=at_least(0), help="start at this seed (default: the time)")
 
     gate = commands.add_parser("release", help="run or resume the release set on this commit")
     gate.set_defaults(action=run_release)
+    gate.add_argument("--names", default="", help=argparse.SUPPRESS)
+    gate.add_argument("--list", action="store_true", help="list its suites instead")
     gate.add_argument("--lanes", type=at_least(1), default=2, help="run this many suites at a time (default: 2)")
     gate.add_argument("--seed", type=at_least(0), help="start at this seed (default: the failed one, or the time)")
 

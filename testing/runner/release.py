@@ -2,6 +2,8 @@
 
 import dataclasses
 import json
+import os
+import shutil
 import subprocess
 import sys
 import threading
@@ -27,10 +29,20 @@ class Progress:
     seed: int
     # Each suite's attempts, in order.
     attempts: dict[str, list[Result]] = dataclasses.field(default_factory=dict)
+    # Each suite that has failed with this seed, with the commit of that failure, until it passes on another one.
+    suspects: dict[str, str] = dataclasses.field(default_factory=dict)
 
     def has_passed(self, name: str) -> bool:
         """Returns whether the latest attempt has passed."""
         return name in self.attempts and not self.attempts[name][-1].failure
+
+    def add(self, name: str, result: Result) -> None:
+        """Records an attempt."""
+        self.attempts.setdefault(name, []).append(result)
+        if result.failure:
+            self.suspects[name] = self.commit
+        elif self.suspects.get(name) != self.commit:
+            self.suspects.pop(name, None)
 
     def save(self) -> None:
         """Replaces the stored progress in one step, because a run may be killed at any moment."""
@@ -55,11 +67,12 @@ def resume(commit: str, seed: int | None) -> Progress:
     stored = Progress(**json.loads(STATE.read_text()))
     stored.attempts = {name: [Result(*one) for one in results] for name, results in stored.attempts.items()}
     if seed not in (None, stored.seed):
+        if stored.suspects:
+            sys.exit(f"seed {stored.seed} has failed, and must pass first: omit --seed, or delete {STATE}")
         return fresh
     if stored.commit == commit:
         return stored
-    has_failed = any(result.failure for results in stored.attempts.values() for result in results)
-    return Progress(commit, stored.seed) if has_failed else fresh
+    return Progress(commit, stored.seed, suspects=stored.suspects) if stored.suspects else fresh
 
 
 def outcome(results: list[Result]) -> str:
@@ -92,16 +105,25 @@ def check(suites: list[Suite], variables: Mapping[str, str], seed: int | None, l
     if not commit:
         sys.exit("the results must belong to a commit: commit or stash what `git status` lists")
 
+    if os.geteuid() != 0 and any(suite.root for suite in suites):
+        sys.exit('some of these tests need root: run sudo --preserve-env env "PATH=$PATH" make test-release')
+    if subprocess.check_output(["git", "rev-parse", "--is-shallow-repository"], text=True).strip() == "true":
+        sys.exit("the test of upgrades builds an earlier commit: run git fetch --unshallow")
+
     run = Run(variables, LOGS)
     progress = resume(commit, seed)
+    progress.suspects = {one.name: progress.suspects[one.name] for one in suites if one.name in progress.suspects}
     saving = threading.Lock()
 
     def record(suite: Suite, result: Result) -> None:
         with saving:
             if clean_commit() != commit:
                 result = result._replace(failure=result.failure or "a change of the working tree")
-            progress.attempts.setdefault(suite.name, []).append(result)
+            progress.add(suite.name, result)
             progress.save()
+            log = LOGS / f"{suite.name}.log"
+            if result.failure and log.exists():
+                shutil.copy(log, log.with_suffix(f".{commit}-{len(progress.attempts[suite.name])}.log"))
 
     remaining = [suite for suite in suites if not progress.has_passed(suite.name)]
     # The longest go first, so that the lanes end together.

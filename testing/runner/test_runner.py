@@ -2,6 +2,7 @@
 
 import os
 import re
+import runpy
 import shutil
 import signal
 import subprocess
@@ -183,7 +184,7 @@ class InRepository(unittest.TestCase):
 
         self.assertEqual(result.returncode, 1)
         for name in "fails", "unbuilt":
-            self.assertIn(f"make test-nightly NAME={name}.nightly ARGS='--seed 7'", result.stdout)
+            self.assertIn(f"make test-nightly NAME={name}.nightly ARGS='--exact --seed 7'", result.stdout)
         self.assertIn("passes.nightly: passed", result.stdout)
 
     def test_a_suite_without_a_long_run_is_refused_as_one(self):
@@ -206,6 +207,7 @@ class InRepository(unittest.TestCase):
         result = self.release()
         self.assertEqual((result.returncode, self.runs()), (0, ["good", "bad", "bad"]))
         self.assertRegex(result.stdout, "bad .* only in attempt 2")
+        self.assertEqual(len(list(self.root.glob("target/release-tests/bad.*-1.log"))), 1)
 
         self.commit_all()
         self.assertNotIn("attempt", self.release().stdout)
@@ -214,6 +216,7 @@ class InRepository(unittest.TestCase):
     def test_a_seed_that_has_failed_stays_until_it_passes(self):
         self.release_set(rare="test $START != 7 -o -e target/fixed")
         self.release("--seed", "7")
+        self.assertIn("must pass first", self.release("--seed", "8").stderr)
         self.commit_all()
         self.assertEqual(self.release().returncode, 1)
 
@@ -270,9 +273,12 @@ class RealSuites(unittest.TestCase):
         self.assertEqual(len(versions), 1)
 
     def test_the_repository_names_only_suites_that_exist(self):
-        pattern = r"make (suite|test-nightly) NAME=('[^']+'|[a-z*][a-z0-9.*-]*[a-z0-9*])"
+        pattern = r"(make (suite|test-nightly) NAME=|--names )('[^'$]+'|[a-z*][a-z0-9.*-]*[a-z0-9*])"
         command = ["git", "grep", "-ohE", pattern, "--", ".", ":!testing/runner"]
-        for line in subprocess.check_output(command, cwd=ROOT, text=True).splitlines():
+        lines = subprocess.check_output(command, cwd=ROOT, text=True).replace("--names ", "=").splitlines()
+        everything = dict.fromkeys(f"folkmoot-{name}" for name in ("core", "python", "node", "ffi"))
+        lines += [f"={name}" for name in runpy.run_path(f"{ROOT}/scripts/check")["suites"](everything, ["sdk-go/"])]
+        for line in lines:
             with self.subTest(line):
                 select = suites.select_long if "test-nightly" in line else suites.select
                 self.assertTrue(select(suites.load(), line.partition("=")[2].strip("'").split()))
