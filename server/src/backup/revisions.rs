@@ -17,7 +17,7 @@ use crate::config::Backups;
 const LIST_TIME_MAX: Duration = Duration::from_secs(15);
 /// Longest wait for the record at any other start.
 const RECORD_TIME_MAX: Duration = Duration::from_secs(5);
-/// Longest wait for the record at the first start after a recovery, where it matters most.
+/// Longest wait for the record before the first write after a recovery, where it matters most.
 const FIRST_RECORD_TIME_MAX: Duration = Duration::from_secs(120);
 /// Records are rounded down to this, so that restarts add no objects. The margin of `bump_above` is five times as large.
 const RECORD_STEP: i64 = RECOVERY_REVISION_BUMP.cast_signed() / 10;

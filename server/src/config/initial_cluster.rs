@@ -47,7 +47,8 @@ impl InitialCluster {
         Ok(Self::from_pairs(pairs))
     }
 
-    fn from_pairs(pairs: Vec<(String, String)>) -> Self {
+    /// Creates a cluster from names and URLs. A repeated name adds another URL.
+    pub(crate) fn from_pairs(pairs: Vec<(String, String)>) -> Self {
         let mut by_name: BTreeMap<String, Vec<String>> = BTreeMap::new();
         for (name, url) in pairs {
             by_name.entry(name).or_default().push(url);

@@ -73,8 +73,8 @@ pub struct OpenedStore {
     pub disks: KnownDisks,
     /// Whether this start has removed all other members, for `--force-new-cluster`.
     pub is_forced: bool,
-    /// Whether this is the first start after a restore, or a forced one.
-    pub is_recovery: bool,
+    /// The revision with which the last restore has ended, if there was one.
+    pub restored_revision: Option<i64>,
     /// Whether this start has created a new cluster.
     pub has_bootstrapped: bool,
     /// The damage because of which `engine` is only a placeholder.
@@ -184,7 +184,7 @@ pub fn start_member(
         contacts,
         disks,
         is_forced,
-        is_recovery: _,
+        restored_revision: _,
         has_bootstrapped,
         placeholder,
     } = opened;

@@ -140,7 +140,7 @@ impl Server {
         certificates.add_self_signed(&settings, &settings.config.data_dir)?;
         let client_acceptor = certificates.client_acceptor.clone();
         let peer_tls = certificates.peers.clone();
-        let is_recovery = opened.is_recovery;
+        let restored_revision = opened.restored_revision;
         let member = start_member(settings, opened, peer_sockets, certificates)?;
         let mut server = Self::around(member)?;
 
@@ -190,7 +190,10 @@ impl Server {
         // A removed member cannot catch up, so it would serve old keys, and accept old tokens.
         if !server.node.status().is_removed() {
             // Not before there is a leader: members that are still being restored would get a larger bump.
-            record_revision(&config.backups, server.node.reader().revision(), is_recovery);
+            let revision = server.node.reader().revision();
+            // A start that was interrupted during the wait is repeated with the same flags and the same revision.
+            let is_recovery = config.force_new_cluster || restored_revision == Some(revision);
+            record_revision(&config.backups, revision, is_recovery);
             duplicate::check(&server.node)?;
             server.runtimes.as_ref().expect("not stopped yet").spawn(duplicate::watch(server.node.clone()));
             server.node.status().set_accepts_clients();

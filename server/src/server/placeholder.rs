@@ -56,7 +56,7 @@ pub fn open(config: &Config, unreadable: Unreadable) -> Result<OpenedStore, Star
         contacts: Vec::new(),
         disks: KnownDisks::default(),
         is_forced: false,
-        is_recovery: false,
+        restored_revision: None,
         has_bootstrapped: false,
         placeholder: Some(Unreadable { part, ..unreadable }),
     })

@@ -15,6 +15,7 @@ use folkmoot_storage::{
 };
 
 use super::bootstrap::{self, Ports};
+use crate::backup::RestoreOrigin;
 use crate::config::identity::NewCluster;
 use crate::config::{ClusterState, Config, Settings};
 use crate::member::peer::{self, Admission, KnownDisks};
@@ -157,7 +158,7 @@ pub fn open(
         "opened the data directory"
     );
 
-    let is_recovery = forced.is_some() || (!is_new && !dir.has_started());
+    let origin = RestoreOrigin::load(&*engine).map_err(|error| StartError::Restored(error.to_string()))?;
     let generation = next_generation(&dir)?;
     Ok(OpenedStore {
         dir: Arc::new(dir),
@@ -169,7 +170,7 @@ pub fn open(
         contacts: new_member.map_or_else(Vec::new, |new_member| new_member.contacts),
         disks,
         is_forced: forced.is_some(),
-        is_recovery,
+        restored_revision: origin.map(|origin| origin.bumped_revision),
         has_bootstrapped,
         placeholder: None,
     })

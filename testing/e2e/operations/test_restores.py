@@ -287,6 +287,20 @@ def test_a_member_of_a_restored_cluster_may_start_after_its_first_backup(site, u
     assert late.start().keys() == early[0].keys()
 
 
+def test_the_refusal_of_a_restored_member_names_the_cluster_of_its_restore(site, url):
+    member = site.member().start("--backup-to", url)
+    member.run("snapshot", "save", "one.db")
+    member.put("later", "write")
+    member.run("backup", "now")
+    member.stop()
+
+    first, *others = site.cluster()
+    site.run("snapshot", "restore", "one.db", *first.identity(), "--initial-cluster-token=second")
+    alone = site.member(name=first.name, data_dir=first.data_dir, flags=["--backup-to", url])
+    advice = refusal(alone)
+    assert "--initial-cluster-token second" in advice and all(other.peer in advice for other in others)
+
+
 def test_a_restored_file_that_first_served_without_its_backups_reports_them(site, url):
     member = site.member().start("--backup-to", url)
     member.run("snapshot", "save", "one.db")

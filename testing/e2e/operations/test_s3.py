@@ -117,6 +117,11 @@ def test_a_restored_member_serves_only_once_its_revision_is_recorded(site, bucke
     copy = site.member()
     site.run("backup", "restore", URL, *copy.identity())
 
+    bucket.throttled = ["PUT .*/revision-"] * 1000
+    copy.launch("--backup-to", URL)
+    until(lambda: len(bucket.throttled) < 1000)
+    copy.kill()
+
     # The pauses between these add up to more than an ordinary start waits.
     bucket.throttled = ["PUT .*/revision-"] * 2 * FAILURES_IN_A_ROW
     copy.start("--backup-to", URL)

@@ -14,7 +14,7 @@ use super::rules::has_run;
 use crate::backup::{
     History, RestoreOrigin, RestoreSource, bump_above, highest_revision, list_before_recovery,
 };
-use crate::config::{InitialCluster, Settings};
+use crate::config::{Config, InitialCluster, Settings};
 use crate::member::{StartError, peer};
 
 /// Checks the first start of a restored or imported member.
@@ -31,7 +31,10 @@ pub fn check_restored(settings: &Settings, tls: &PeerTls, store: &CheckedStore) 
     let Some(origin) = origin else { return Ok(()) };
 
     let refusal = match list_before_recovery(backups) {
-        Ok(histories) => compare(settings, &histories, origin, store.applied()),
+        Ok(histories) => {
+            let (config, cluster) = as_restored(&settings.config, store)?;
+            compare(&config, &cluster, &histories, origin, store.applied())
+        }
         Err(error) if origin.source == RestoreSource::File => Some(format!(
             "the backups may have writes that the snapshot lacks: repair --backup-to, or start without it; {error}"
         )),
@@ -45,14 +48,28 @@ pub fn check_restored(settings: &Settings, tls: &PeerTls, store: &CheckedStore) 
     }
 }
 
+/// Returns the settings and the members that the restore was given. The start need not repeat them.
+fn as_restored(config: &Config, store: &CheckedStore) -> Result<(Config, InitialCluster), StartError> {
+    let (members, ..) = rows::load(store.engine())?;
+    let own = members.iter().find(|member| member.id == store.dir().identity().member_id);
+    let config = Config {
+        name: own.map_or(&config.name, |member| &member.name).clone(),
+        initial_cluster_token: rows::load_cluster_token(store.engine())?,
+        ..config.clone()
+    };
+
+    let urls = members.iter().flat_map(|one| one.peer_urls.iter().map(|url| (one.name.clone(), url.clone())));
+    Ok((config, InitialCluster::from_pairs(urls.collect())))
+}
+
 /// Returns why the member must not start beside these backups, if so.
 fn compare(
-    settings: &Settings,
+    config: &Config,
+    cluster: &InitialCluster,
     histories: &[History],
     origin: RestoreOrigin,
     applied: &Applied,
 ) -> Option<String> {
-    let config = &settings.config;
     let highest = highest_revision(histories);
     let repeats_revisions = highest > origin.revision && highest >= applied.revision;
     let restore_again = format!(
@@ -60,11 +77,8 @@ fn compare(
         bump_above(histories, origin.revision)
     );
 
-    let cluster = settings
-        .initial_cluster()
-        .unwrap_or_else(|_| InitialCluster::alone(&config.name, &settings.advertise_peer));
     let restored = Applied { revision: origin.revision, index: LogIndex(origin.index), ..applied.clone() };
-    let mut newer = competing(histories, &cluster);
+    let mut newer = competing(histories, cluster);
     // Positions compare only within one cluster.
     let is_covered = |history: &History| {
         history.cluster.as_ref().is_some_and(|writer| writer.id == origin.cluster_id)
@@ -78,7 +92,7 @@ fn compare(
              snapshot instead, {}add \
              --abandon-history={consent}",
             origin.revision,
-            restore_advice(config, &cluster, &newer),
+            restore_advice(config, cluster, &newer),
             if repeats_revisions { format!("{restore_again}, and ") } else { String::new() },
         )),
         None if repeats_revisions => Some(format!(
