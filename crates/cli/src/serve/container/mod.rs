@@ -166,10 +166,10 @@ fn choose_protected(
     mut variables: Variables,
     is_in_image: bool,
 ) -> Result<ResolvedConfig, String> {
-    let login = protection::Login::take(&mut variables, &flags)?;
+    let login = protection::Login::take(&mut variables)?;
     let mut chosen = choose(flags.clone(), variables.clone().into_iter().collect())?;
     protection::check_flags(&flags, &chosen)?;
-    login.apply(&mut chosen.config)?;
+    login.apply(&mut chosen)?;
     protection::check_settings(&variables, &chosen)?;
     protection::check_listeners(&chosen)?;
     protection::refuse_unknown(&variables, &chosen, is_in_image)?;

@@ -1,8 +1,11 @@
 //! A flag or variable that asks for protection takes effect, or the start is refused. Errors never repeat its value.
 
+use std::path::Path;
+
 use folkmoot_server::config::{Config, Password, Secret, ServiceUrl};
 
 use super::names::{self, Protection};
+use super::volumes::has_member;
 use super::{Variables, has_prefix, is_yes};
 use crate::serve::settings::{ResolvedConfig, SETTINGS, Setting, SettingValue, VARIABLE_PREFIXES};
 
@@ -28,19 +31,21 @@ const TLS_SETTINGS: [&str; 12] = [
 /// What the variables say about authentication. Unlike settings, they also apply beside a configuration file.
 pub struct Login {
     root_password: Option<Password>,
-    /// The empty setting to blame, if authentication is required.
-    required_by: Option<String>,
+    has_password_variable: bool,
+    empty_auth_file_variable: Option<String>,
+    /// The value of [`ALLOW_OPEN`], if it is set.
+    allows_open: Option<bool>,
 }
 
 impl Login {
     /// Removes the root password and [`ALLOW_OPEN`] from `variables`.
-    pub fn take(variables: &mut Variables, flags: &[SettingValue]) -> Result<Self, String> {
+    pub fn take(variables: &mut Variables) -> Result<Self, String> {
         let mut passwords = Vec::new();
-        let mut is_mentioned = false;
+        let mut has_password_variable = false;
         for prefix in VARIABLE_PREFIXES {
             let text = variables.remove(&format!("{prefix}ROOT_PASSWORD"));
             let file = variables.remove(&format!("{prefix}ROOT_PASSWORD_FILE"));
-            is_mentioned |= text.is_some() || file.is_some();
+            has_password_variable |= text.is_some() || file.is_some();
 
             let text = text.filter(|text| !text.is_empty()).map(|text| Password::Text(Secret::new(text)));
             let file = file.filter(|file| !file.is_empty()).map(|file| Password::File(file.into()));
@@ -53,37 +58,43 @@ impl Login {
             );
         }
 
-        // An empty password or path is usually a `${PASSWORD}` that nobody has set.
-        let in_variables = VARIABLE_PREFIXES.map(|prefix| format!("{prefix}AUTH_FILE"));
-        let in_variables =
-            in_variables.into_iter().find(|name| variables.get(name).is_some_and(String::is_empty));
-        let in_flags = flags.iter().find(|given| given.setting.flag == "auth-file" && given.value.is_empty());
-        let empty_file = in_variables.or(in_flags.map(|given| given.source.clone()));
-
-        let is_mentioned = is_mentioned || empty_file.is_some();
-        let is_required = variables.remove(ALLOW_OPEN).map_or(is_mentioned, |value| !is_yes(&value));
-        let required_by = is_required.then(|| empty_file.unwrap_or_else(|| "ETCD_ROOT_PASSWORD".into()));
-        Ok(Self { root_password: passwords.pop(), required_by })
+        let mut auth_file_names = VARIABLE_PREFIXES.iter().map(|prefix| format!("{prefix}AUTH_FILE"));
+        Ok(Self {
+            root_password: passwords.pop(),
+            has_password_variable,
+            empty_auth_file_variable: auth_file_names
+                .find(|name| variables.get(name).is_some_and(String::is_empty)),
+            allows_open: variables.remove(ALLOW_OPEN).map(|value| is_yes(&value)),
+        })
     }
 
     /// Sets the root password. Fails if authentication is required, but nothing enables it.
-    pub fn apply(self, config: &mut Config) -> Result<(), String> {
-        let has_login = self.root_password.is_some() || config.auth_file.is_some();
-        if let Some(setting) = self.required_by.filter(|_| !has_login) {
+    pub fn apply(self, chosen: &mut ResolvedConfig) -> Result<(), String> {
+        // An empty password or path is usually a `${VARIABLE}` that nobody has set.
+        let empty_setting = (chosen.value("auth-file") == Some("")).then(|| "--auth-file".to_owned());
+        let empty_setting = empty_setting.or(self.empty_auth_file_variable);
+        let is_mentioned = self.has_password_variable || empty_setting.is_some();
+
+        let has_login = self.root_password.is_some() || chosen.config.auth_file.is_some();
+        if !has_login && !self.allows_open.unwrap_or(!is_mentioned) {
+            let setting = empty_setting.as_deref().unwrap_or("ETCD_ROOT_PASSWORD");
             return Err(format!(
                 "{setting} is empty or not set: set it, or allow anyone to connect with {ALLOW_OPEN}=yes"
             ));
         }
-        config.root_password = self.root_password;
+        chosen.config.root_password = self.root_password;
         Ok(())
     }
 }
 
-/// Fails if a flag asks for protection that a configuration file overrides.
+/// Fails if a configuration file overrides a flag that asks for protection, or that names the data.
 pub fn check_flags(flags: &[SettingValue], chosen: &ResolvedConfig) -> Result<(), String> {
     for SettingValue { source, setting, value } in flags.iter().filter(|_| chosen.file.is_some()) {
         let variable = format!("ETCD_{}", setting.flag.to_uppercase().replace('-', "_"));
-        if asks_for_protection(&variable, value) {
+        let hides_data = setting.flag == "data-dir"
+            && has_member(Path::new(value))
+            && !has_member(&chosen.config.data_dir);
+        if hides_data || (asks_for_protection(&variable, value) && !setting.is_default(value)) {
             check_is_used(source, setting, value, chosen)?;
         }
     }

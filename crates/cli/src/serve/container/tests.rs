@@ -170,11 +170,21 @@ fn neither_a_configuration_file_nor_an_empty_path_drops_a_security_flag() {
         let reason = resolve(vec![file.clone(), flag(name, "true")], []).expect_err(name);
         assert!(reason.starts_with(&format!("--{name} has no effect beside")), "{reason}");
     }
-    resolve(vec![file, flag("log-level", "debug"), flag("client-cert-auth", "false")], [])
+    resolve(vec![file.clone(), flag("auth-token", "simple"), flag("client-cert-auth", "false")], [])
         .expect("asks for none");
 
-    let reason = resolve(vec![flag("auth-file", "")], []).expect_err("is refused");
-    assert!(reason.starts_with("--auth-file is empty"), "{reason}");
+    container.write("data/member/meta", "");
+    let data_dir = flag("data-dir", &container.0.path().join("data").to_string_lossy());
+    assert!(
+        resolve(vec![file.clone(), data_dir], [])
+            .is_err_and(|reason| reason.starts_with("--data-dir has no"))
+    );
+
+    container.write("etcd.yaml", "auth-file:");
+    for empty in [flag("auth-file", ""), file] {
+        let reason = resolve(vec![empty], []).expect_err("is refused");
+        assert!(reason.starts_with("--auth-file is empty"), "{reason}");
+    }
     assert!(on_host("ETCD_AUTH_FILE=").is_err_and(|reason| reason.starts_with("ETCD_AUTH_FILE is empty")));
     on_host(&format!("ETCD_AUTH_FILE= {ALLOW_OPEN}=yes")).expect("is allowed");
 }

@@ -94,8 +94,8 @@ pub fn refuse_nearby_data(config: &Config, has_default_dir: bool) -> Result<(), 
 
     let names =
         Vec::from_iter(config.initial_cluster.split(',').filter_map(|member| member.split('=').next()));
-    // Any other empty member asks its peers or its backups first, and may have moved its old data aside.
-    let is_alone = names.len() == 1 && config.backups.to.is_empty();
+    // Any other empty member asks its peers or restores its backups, and may have moved its old data aside.
+    let is_alone = names.len() == 1 && !config.backups.restore_if_empty;
     let refusal = |place: &str, other: &Path, separate: &str| {
         let other = shell_word(&other.display().to_string());
         Err(format!(
@@ -108,7 +108,7 @@ pub fn refuse_nearby_data(config: &Config, has_default_dir: bool) -> Result<(), 
     if is_alone && has_member(folder) {
         return refusal("the one around it", folder, "pass a directory outside it");
     }
-    if is_alone && let Some(inner) = entries(dir).filter(|path| has_member(path)).min() {
+    if is_alone && let Some(inner) = find_dir(dir, SEARCH_DEPTH, has_member) {
         return refusal("one inside it", &inner, "pass an empty directory");
     }
 
@@ -162,12 +162,17 @@ pub fn has_member(dir: &Path) -> bool {
 
 /// Returns a directory that has etcd's data, or an import of it.
 fn find_old_data_dir(dir: &Path, depth: usize) -> Option<PathBuf> {
-    if etcd::has_data(dir) || has_import(dir) {
+    find_dir(dir, depth, |dir| etcd::has_data(dir) || has_import(dir))
+}
+
+/// Returns `dir` if it is wanted, or else such a directory at most `depth` levels below it.
+fn find_dir(dir: &Path, depth: usize, is_wanted: fn(&Path) -> bool) -> Option<PathBuf> {
+    if is_wanted(dir) {
         return Some(dir.to_owned());
     }
     let depth = depth.checked_sub(1)?;
     let mut entries = dir.read_dir().ok()?.take(SEARCH_ENTRIES_MAX).flatten();
-    entries.find_map(|entry| find_old_data_dir(&entry.path(), depth))
+    entries.find_map(|entry| find_dir(&entry.path(), depth, is_wanted))
 }
 
 /// Says how to import etcd's directory `dir`. The text ends with the command.

@@ -78,7 +78,9 @@ impl<'de> Visitor<'de> for Section<'_> {
                 let value = entries.next_value_seed(ValueOf(setting)).inspect_err(|_| {
                     *self.wrong_value = Some(format!("; key={path} expected={}", setting.value));
                 })?;
-                if let Some(value) = value.filter(|value| !value.is_empty()) {
+                // An empty value counts as unset, as in etcd's sample file. But a template may have lost this one.
+                let value = value.unwrap_or_default();
+                if !value.is_empty() || setting.flag == "auth-file" {
                     self.found.push(SettingValue { source: path, setting, value });
                 }
             } else if path == IGNORED_KEY {

@@ -50,6 +50,11 @@ pub struct Setting {
 }
 
 impl Setting {
+    /// Returns whether a value is the default, as the help spells it.
+    pub fn is_default(&self, value: &str) -> bool {
+        self.default == value
+    }
+
     /// Returns the setting for `flag`. Also accepts the `experimental-` prefix used before etcd 3.6.
     pub fn find(flag: &str) -> Option<&'static Self> {
         let by_name = |name: &str| SETTINGS.iter().find(|setting| setting.flag == name);
