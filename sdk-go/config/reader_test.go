@@ -303,7 +303,7 @@ func TestCF28_ANewReaderTellsAnotherStoreFromADeletion(t *testing.T) {
 	w.run("config set shop size 1")
 	w.watch("a", WithCacheDir(dir)).Close()
 	w.run("config delete-namespace shop --force")
-	cache := diskCache{dir: dir, namespaces: []string{"shop"}}
+	cache := diskCache{dir: dir, namespaces: []string{"shop"}, endpoints: []string{w.member.Endpoint()}}
 	entry := cache.read()
 	equal(t, w.run(printSize, dir, "--", "sh", "-c", "echo size=$SHOP_SIZE"), "size=")
 

@@ -15,8 +15,11 @@ steps:
   - {ctl: replace}
   - {actor: a, collect: unchecked, until: {event: stale}}
   # An empty configuration fits the type, so only the replacement keeps the reader from its defaults.
-  - {actor: a, collect: unchecked, async: true, save: next}
   - {actor: a, op: kv.get, args: {key: x}, eventually: {kvs: []}}
+  - {actor: b, op: kv.get, args: {key: x}, eventually: {kvs: []}}
+  # No event shows that it has read the new store, so a blocked call gives it the time.
+  - {actor: a, op: client.lock, args: {name: m}, save: held}
+  - {actor: b, op: client.lock, args: {name: m}, async: true, save: next}
   - {pending: next, for: 3}
   - {actor: a, op: config.current, args: {handle: unchecked}, expect: {result: {limits: {min: 1, max: 2}}}}
   - {cancel: next}

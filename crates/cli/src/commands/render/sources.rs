@@ -145,9 +145,11 @@ impl<'a> Sources<'a> {
         let Some(Feed::Keys(feed)) = self.feeds.get_mut(source) else { unreachable!("is a source of keys") };
         let position = Position::of(&self.store, self.revision);
         if feed.sightings.is_missing(&source.1, !response.kvs.is_empty(), position) {
-            note(
-                "the store was replaced and lacks keys, keeping their last values: restore them, or restart render",
-            );
+            let advice = "restore them, or restart render";
+            note(&format!(
+                "the store was replaced and lacks keys, keeping their last values: {advice}; key={:?}",
+                source.1
+            ));
         } else {
             feed.last = response.kvs;
         }
