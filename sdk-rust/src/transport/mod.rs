@@ -3,6 +3,7 @@
 //! This layer distinguishes calls only by their [`Safety`]: reads, retryable writes and non-retryable writes. If the
 //! response to a non-retryable write is lost, the call fails with `Ambiguous`.
 
+mod attempts;
 mod batching;
 mod call;
 #[cfg(feature = "tls")]
@@ -15,6 +16,7 @@ pub(crate) mod denial;
 pub(crate) mod endpoint;
 mod greeting;
 mod login;
+mod members;
 pub(crate) mod names;
 pub(crate) mod options;
 pub(crate) mod password;
@@ -30,6 +32,7 @@ mod sync;
 pub(crate) mod tls;
 mod token;
 mod unary_channel;
+mod verdict;
 
 pub(crate) use self::call::{CallOptions, Safety};
 pub(crate) use self::client_secret::ClientSecret;
