@@ -28,7 +28,8 @@ pub struct NodeConfig {
     pub value_cache_bytes: usize,
     /// Time after which a client's request fails. etcd's rule: 5 seconds plus two election timeouts.
     pub request_timeout: Duration,
-    /// A leader hands over leadership if a log write takes longer than this.
+    /// A leader hands over leadership if a log write takes longer than this. A member that lags this far behind a quorum
+    /// goes out of service.
     pub disk_stall: Duration,
     /// Applied log entries kept in memory for lagging followers. More are kept while a follower may still need them, up
     /// to [`limits::tail_entries_for_lagging`]. A follower that lags further gets a snapshot.

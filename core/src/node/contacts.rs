@@ -122,6 +122,11 @@ impl Contacts {
         !matches!(self.reach(id, now), Reach::Away(_))
     }
 
+    /// Whether any message of a member has arrived during the last `time`.
+    pub fn has_sent_within(&self, id: MemberId, time: Duration, now: Instant64) -> bool {
+        self.by_id.get(&id).is_some_and(|contact| now.since(contact.last) <= time)
+    }
+
     /// Whether a member has answered this leader during the last `time`.
     pub fn has_responded_within(&self, id: MemberId, time: Duration, now: Instant64) -> bool {
         let responded =

@@ -20,8 +20,6 @@ const TURNS_PER_TICK: u32 = 5;
 #[derive(Default)]
 pub struct Failover {
     turns: Option<Turns>,
-    /// Whether a peer was reported down since a term last started.
-    reported: bool,
     /// Whether the last drain has requeued requests for the new leader.
     requeued: bool,
 }
@@ -51,7 +49,6 @@ impl Node {
     pub(super) fn peer_down(&mut self, peer: MemberId) {
         self.forget_space(peer);
         // The others may have elected a successor already, which drops read-index requests until its first commit.
-        self.failover.reported = true;
         self.reads.abort_round();
         if !self.raft.forget_leader(peer) {
             return;
@@ -101,7 +98,7 @@ impl Node {
 
     /// Repeats the open read-index round when a term starts: the leader drops such requests until its first commit.
     pub(super) fn finish_failover(&mut self) {
-        if std::mem::take(&mut self.failover.reported) && !mutant!("reads_stall_after_a_failover") {
+        if !mutant!("reads_stall_after_a_failover") {
             self.reads.abort_round();
             self.failover.requeued = true;
         }

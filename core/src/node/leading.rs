@@ -1,5 +1,5 @@
 //! Tracks this member's Raft role and handles leadership transfers. A leader hands over when an operator requests it,
-//! when it shuts down, when its disk is stuck or full, or when its state is corrupt.
+//! when it shuts down, when its disk is stuck or full, when it is stalled, or when its state is corrupt.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
@@ -267,6 +267,7 @@ impl Node {
     pub(super) fn step_down_if_unfit(&mut self) {
         let unfit = (self.is_stuck_alone() && !mutant!("a_leader_with_a_stuck_disk_keeps_leading"))
             || self.service.sits_out
+            || self.service.is_stalled
             || self.corruption.detected;
         if !unfit || self.raft.role() != Role::Leader || self.raft.is_sole_voter() {
             self.leadership.unfit_since = None;
@@ -276,8 +277,10 @@ impl Node {
             "state is corrupt"
         } else if self.service.sits_out {
             "disk is full"
-        } else {
+        } else if self.disk_is_stuck() {
             "log write is stuck on the disk"
+        } else {
+            "applying has fallen behind the other members"
         };
         let since = *self.leadership.unfit_since.get_or_insert(self.now);
         if self.now.since(since) >= self.config.election_timeout() {
@@ -290,7 +293,10 @@ impl Node {
 
     /// Whether this member is able to lead: its disk works and its state is not corrupt.
     pub(super) fn is_fit(&self) -> bool {
-        !(self.disk_is_stuck() || self.service.sits_out || self.corruption.detected)
+        !(self.disk_is_stuck()
+            || self.service.sits_out
+            || self.service.is_stalled
+            || self.corruption.detected)
     }
 
     /// Whether this member may start an election. A member with a stuck disk or a corrupt state normally must not. As a

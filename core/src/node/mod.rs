@@ -339,7 +339,7 @@ impl Node {
             | Input::ReadIndex { slot }
             | Input::LeaseRenew { slot, .. }
             | Input::LeaseTimeToLive { slot, .. }
-                if self.service.disk_outage.is_some() =>
+                if self.service.outage.is_some() =>
             {
                 self.replies.push((slot, Err(Error::OutOfService)));
             }
@@ -476,9 +476,10 @@ impl Node {
                 false => self.raft.tick_without_campaign(),
             }
         }
+        let was_paused = self.now.since(self.next_tick) > self.config.tick;
         self.next_tick = self.now.after(self.config.tick);
         self.tick_lease_clock();
-        self.review_space();
+        self.tick_service(was_paused);
         self.step_down_if_unfit();
         self.follow_transfer();
         self.give_up_on_requests();
@@ -489,7 +490,6 @@ impl Node {
             self.next_second = self.now.after(std::time::Duration::from_secs(1));
             self.checkpoint_leases();
             self.compare_states(out);
-            self.report_space();
             self.agree_on_entry_format();
         }
     }

@@ -32,6 +32,8 @@ pub struct Status {
     pub out_of_service: Option<OutOfService>,
     /// Whether a log write has been waiting for the disk for [`NodeConfig::disk_stall`] or longer.
     pub is_disk_stuck: bool,
+    /// The members from which this one has had no message for over a second. Replaced as a whole when it changes.
+    pub silent_members: Arc<Vec<MemberId>>,
     /// The space that the members have reported.
     pub space: ClusterSpace,
     /// Whether a quorum had the same state as this member in the latest comparison.
@@ -91,6 +93,7 @@ impl PublishedStatus {
             corrupt: false,
             out_of_service: None,
             is_disk_stuck: false,
+            silent_members: Arc::default(),
             space: ClusterSpace::default(),
             confirmed: false,
             state_hash: (applied.index, applied.chain_hash),

@@ -53,6 +53,9 @@ const GENERAL: &[Mutant] = mutants! {
     "a_restarted_member_counts_as_down": "a voter that has just restarted is removed as if it were down, while another one is down: the quorum is lost";
     "a_lagging_learner_is_promoted": "a learner is promoted before it has the log (etcd: learner promotion check)";
     "a_leader_with_a_stuck_disk_keeps_leading": "a leader whose disk hangs keeps leading (etcd: no stall detector)";
+    "a_stalled_member_keeps_serving": "a member whose disk hangs keeps its clients waiting (etcd #7321 family)";
+    "every_stuck_member_steps_aside": "when all disks hang, all members refuse the keepalives that need no disk";
+    "a_silent_member_is_not_reported": "an idle watcher learns of a paused member only from its ping";
     "a_corrupt_state_is_not_detected": "the states of members differ undetected (etcd #13766)";
     "hashes_outlive_a_snapshot": "state hashes from before a snapshot are compared with hashes after it";
     "mismatches_of_different_times_count_together": "a healthy member is outvoted by two that were corrupt at different times (found by seed 13927)";
@@ -225,6 +228,9 @@ pub fn run(names: &[String], start: u64, budget: u64, jobs: usize, print: &dyn F
             | "a_follower_has_only_one_turn"
             | "reads_stall_after_a_failover" => &[Profile::Failover],
             IGNORED_LIMITS | OVERTAKING_READER => &[Profile::Locks],
+            "a_stalled_member_keeps_serving"
+            | "every_stuck_member_steps_aside"
+            | "a_silent_member_is_not_reported" => &[Profile::Silent],
             COUNTED_STALL => &[Profile::Stalls],
             name if OF_BOUND_LEASES.iter().chain(OF_THE_KEEPER).any(|bound| bound.name == name) => {
                 &[Profile::Bound]

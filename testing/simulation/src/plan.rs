@@ -49,13 +49,15 @@ pub enum Profile {
     Bound,
     /// Many leases, and pauses of a majority or of all members, which must not count against them.
     Stalls,
+    /// One fault at a time: a member with a hung disk must step aside, and the others must report a silent one.
+    Silent,
     /// No faults: measures speed, and shows that the checkers report nothing on a healthy cluster.
     Calm,
 }
 
 impl Profile {
     /// All names, as [`Self::parse`] accepts them.
-    pub const NAMES: [&'static str; 17] = [
+    pub const NAMES: [&'static str; 18] = [
         "default",
         "quick",
         "hostile",
@@ -72,6 +74,7 @@ impl Profile {
         "evidence",
         "bound",
         "stalls",
+        "silent",
         "calm",
     ];
 
@@ -94,6 +97,7 @@ impl Profile {
             "evidence" => Self::Evidence,
             "bound" => Self::Bound,
             "stalls" => Self::Stalls,
+            "silent" => Self::Silent,
             "calm" => Self::Calm,
             _ => return None,
         })
@@ -118,6 +122,7 @@ impl Profile {
             Self::Evidence => "evidence",
             Self::Bound => "bound",
             Self::Stalls => "stalls",
+            Self::Silent => "silent",
             Self::Calm => "calm",
         }
     }
@@ -185,6 +190,10 @@ pub struct Plan {
     pub evidence: bool,
     /// Whether to check that elections are fast, and happen only when needed. Requires one fault at a time.
     pub failovers_are_checked: bool,
+    /// Whether to check, during each fault, which members serve and which are reported as silent.
+    pub silence_is_checked: bool,
+    /// Whether members report their space and progress to each other, so that a stalled one steps aside.
+    pub members_report: bool,
     /// Bytes of recent events that the watch hub keeps.
     pub ring_bytes: usize,
     /// Size of a watch stream's send buffer in bytes.
@@ -239,7 +248,7 @@ impl Plan {
         let members = match profile {
             Profile::Small => *random.pick(&[1, 1, 1, 1, 2]),
             Profile::Observers | Profile::Volumes | Profile::Stalls => *random.pick(&[1, 3, 3]),
-            Profile::Failover => *random.pick(&[3, 5]),
+            Profile::Failover | Profile::Silent => *random.pick(&[3, 5]),
             _ => *random.pick(&[3, 3, 3, 3, 5]),
         };
         let fast = random.one_in(2);
@@ -270,6 +279,11 @@ impl Plan {
             ends_are_noticed: evidence || Random::new(seed, "ends", 0).one_in(2),
             evidence,
             failovers_are_checked: profile == Profile::Failover,
+            silence_is_checked: profile == Profile::Silent,
+            members_report: matches!(
+                profile,
+                Profile::Silent | Profile::Stalls | Profile::Pieces | Profile::Observers
+            ),
             ring_bytes: *random.pick(&[1024, 16 << 10, 16 << 20]),
             outbox_bytes: *random.pick(&[600, 8 << 10, 256 << 10]),
             gc_rows: *random.pick(&[3, 50, 1000]),
@@ -312,7 +326,7 @@ impl Plan {
             plan.lock_clients = 10;
             (plan.kv_clients, plan.watch_clients) = (1, 1);
         }
-        if profile == Profile::Failover {
+        if matches!(profile, Profile::Failover | Profile::Silent) {
             // A member that needs a snapshot responds late.
             plan.kept_entries = 5_000;
         }
@@ -445,6 +459,7 @@ fn draw_enabled(random: &mut Random, profile: Profile) -> BTreeSet<FaultKind> {
                 | FaultKind::ProxyDown
                 | FaultKind::SlowFollower
                 | FaultKind::PauseMajority
+                | FaultKind::StuckSyncs
         )
     });
     match profile {
@@ -499,6 +514,10 @@ fn draw_enabled(random: &mut Random, profile: Profile) -> BTreeSet<FaultKind> {
             use FaultKind::{MoveLeader, Pause, PauseMajority, Sluggish, StuckSync};
             kinds = vec![PauseMajority];
             kinds.extend([MoveLeader, Pause, Sluggish, StuckSync].into_iter().filter(|_| random.one_in(3)));
+        }
+        Profile::Silent => {
+            use FaultKind::{IsolateLeader, Pause, StuckSync, StuckSyncs};
+            kinds = vec![IsolateLeader, Pause, StuckSync, StuckSyncs];
         }
         Profile::Hostile => {}
         Profile::Leases => {

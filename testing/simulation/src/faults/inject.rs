@@ -202,6 +202,9 @@ impl World {
                 let victim = self.one(random);
                 self.hosts[victim].disk_faults.stuck_until = self.now + lasts;
             }
+            FaultKind::StuckSyncs => {
+                self.hosts.iter_mut().for_each(|host| host.disk_faults.stuck_until = self.now + lasts);
+            }
             FaultKind::SyncError => {
                 let victim = self.one(random);
                 self.hosts[victim].disk_faults.fail_sync = true;

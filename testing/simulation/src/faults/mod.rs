@@ -111,6 +111,7 @@ kinds! {
     ProxyDown: Network, "proxy-down";
     SlowFollower: Network, "slow-follower";
     PauseMajority: Process, "pause-majority";
+    StuckSyncs: Disk, "stuck-syncs";
 }
 
 /// One planned fault.
@@ -212,6 +213,16 @@ pub fn draw_episodes(
             Episode { number, kind, at, lasts: random.spread(shortest, 3 * SEC), seed: random.number() }
         };
         return (1..time / (5 * SEC)).enumerate().map(episode).collect();
+    }
+    if profile == Profile::Silent {
+        // Each fault outlasts the time to notice it, and the cluster has recovered before the next one.
+        const SLOT: Nanos = 13 * SEC;
+        let episode = |slot: u64| {
+            let at = 3 * SEC + slot * SLOT + random.below(SEC);
+            let kind = *random.pick(&enabled);
+            Episode { number: slot as usize, kind, at, lasts: 5 * SEC, seed: random.number() }
+        };
+        return (0..time / SLOT).map(episode).collect();
     }
     let gap = match profile {
         Profile::Hostile => SEC,

@@ -9,7 +9,7 @@ use folkmoot_core::env::{Engine, EngineError};
 use folkmoot_core::error::Fatal;
 use folkmoot_core::limits;
 use folkmoot_core::mvcc::{GcState, gc};
-use folkmoot_core::node::{Bootstrap, Input, Node, NodeConfig, SnapshotId, bootstrap};
+use folkmoot_core::node::{Bootstrap, Input, MemberSpace, Node, NodeConfig, SnapshotId, bootstrap};
 use folkmoot_core::types::{Instant64, LogIndex, MemberId};
 use folkmoot_core::wal::Identity;
 use folkmoot_core::watch::{Hub, HubConfig};
@@ -323,6 +323,9 @@ impl World {
         let generation = self.hosts[at].generation;
         self.note(|| format!("member {id} starts, boot {generation}, applied {}", applied.index));
         self.schedule_step(at, self.now + 10 * US);
+        if self.plan.members_report {
+            self.give(at, Input::Space(MemberSpace { is_full: false, capacity_bytes: u64::MAX }));
+        }
         self.plan_garbage(at);
         let epoch = self.hosts[at].epoch;
         self.queue.push(self.now + 100 * MS, SimEvent::Announce(at, epoch));

@@ -13,6 +13,7 @@ mod memory;
 mod node_step;
 mod pods;
 mod serve;
+mod silence;
 mod snapshots;
 
 use std::collections::{BTreeMap, VecDeque};

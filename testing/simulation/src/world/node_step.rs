@@ -79,6 +79,10 @@ impl World {
         let bounded = running.check_backlogs(self.plan.backlog_bytes_max, applied, &out);
         self.check("memory", bounded);
         self.observe(at, &out);
+        if self.plan.silence_is_checked {
+            let result = self.check_silence(at);
+            self.check("silent member", result);
+        }
         self.carry_out(at, out);
         let host = &mut self.hosts[at];
         if host.epoch == epoch

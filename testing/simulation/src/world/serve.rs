@@ -350,6 +350,7 @@ fn outcome(result: &CallResult) -> Outcome {
             error @ (Error::TooManyRequests
             | Error::NoSpace
             | Error::Corrupt
+            | Error::OutOfService
             | Error::NotSupportedForLearner
             | Error::DuplicateKey),
         ) => Refusal::Other(error.to_string()),
