@@ -60,7 +60,7 @@ groups:
           runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/reference/alerts.md#folkmootspacealarm
       - alert: FolkmootDiskFull
         expr: >-
-          folkmoot_out_of_service{job="folkmoot"} > 0 unless folkmoot_state_corrupt{job="folkmoot"} > 0
+          folkmoot_out_of_service{job="folkmoot"} > 0 unless folkmoot_state_corrupt{job="folkmoot"} > 0 unless folkmoot_stalled{job="folkmoot"} > 0
         for: 1m
         labels:
           severity: critical
@@ -69,12 +69,12 @@ groups:
           runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/reference/alerts.md#folkmootdiskfull
       - alert: FolkmootDiskStalled
         expr: >-
-          folkmoot_disk_stalled{job="folkmoot"} > 0
+          folkmoot_disk_stalled{job="folkmoot"} > 0 or folkmoot_stalled{job="folkmoot"} > 0
         for: 1m
         labels:
           severity: critical
         annotations:
-          summary: '{{ $labels.instance }} is waiting for a write to its disk'
+          summary: '{{ $labels.instance }} is waiting for its disk, or has fallen behind the other members'
           runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/reference/alerts.md#folkmootdiskstalled
       - alert: FolkmootDiskNearlyFull
         expr: >-

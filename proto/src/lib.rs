@@ -42,7 +42,7 @@ pub mod v3electionpb {
     include!("gen/v3electionpb.rs");
 }
 
-/// The services History and Activity, which etcd does not have.
+/// The services that etcd does not have.
 #[allow(missing_docs, clippy::all)]
 pub mod folkmootpb {
     include!("gen/folkmootpb.rs");

@@ -30,7 +30,7 @@ pub fn check_call(
     if node.status().cluster_version().is_empty() {
         return Err(status(Error::NotCapable));
     }
-    let only_reports = method == Some(Method::Status) || service == ServiceName::Health;
+    let only_reports = method == Some(Method::Status) || service.needs_no_user();
     if !service.is_for_operators() || (!only_reports && may_lack_users(node)) {
         check_in_service(node, metadata)?;
     }

@@ -30,6 +30,7 @@ mod watch;
 mod watch_access;
 mod watch_bookmark;
 mod watch_limits;
+mod witness;
 
 pub use activity::Activity;
 pub use auth::Auth;
@@ -49,6 +50,7 @@ pub use recipe::prefix_end;
 pub use response_stream::in_etcds_words;
 pub use upgrade::Upgrade;
 pub use watch::{Watch, WatchCodec};
+pub use witness::{Witness, is_probe, probe};
 
 /// Result of a call.
 type Answer<T> = Result<tonic::Response<T>, tonic::Status>;

@@ -18,6 +18,7 @@ use folkmoot_proto::folkmootpb::activity_server::ActivityServer;
 use folkmoot_proto::folkmootpb::backups_server::BackupsServer;
 use folkmoot_proto::folkmootpb::logins_server::LoginsServer;
 use folkmoot_proto::folkmootpb::upgrade_server::UpgradeServer;
+use folkmoot_proto::folkmootpb::witness_server::WitnessServer;
 use folkmoot_proto::health::health_server::HealthServer;
 use folkmoot_proto::v3electionpb::election_server::ElectionServer;
 use folkmoot_proto::v3lockpb::lock_server::LockServer;
@@ -99,6 +100,7 @@ struct Services {
     backups: BackupsServer<api::Backups>,
     upgrade: UpgradeServer<api::Upgrade>,
     logins: LoginsServer<api::Logins>,
+    witness: WitnessServer<api::Witness>,
     access: AccessRules,
     receive_bytes_max: usize,
     slow: Duration,
@@ -128,6 +130,7 @@ impl Router {
             backups: BackupsServer::new(api::Backups::new(of(&node))).max_decoding_message_size(limit),
             upgrade: UpgradeServer::new(api::Upgrade::new(of(&node))).max_decoding_message_size(limit),
             logins: LoginsServer::new(api::Logins::new(of(&node))).max_decoding_message_size(limit),
+            witness: WitnessServer::new(api::Witness::new(of(&node))).max_decoding_message_size(limit),
             access: AccessRules::new(config),
             receive_bytes_max: limit,
             slow: if slow.is_zero() { SLOW_DEFAULT } else { slow },
@@ -361,10 +364,15 @@ impl Services {
     ) -> Result<Response<ResponseBody>, Status> {
         let service = method.map_or_else(|| ServiceName::at(request.uri().path()), Method::service);
         api::check_call(&self.node, service, method, request.headers())?;
+        if method == Some(Method::Range) && api::is_probe(request.headers()) {
+            let encoded = receive_bytes(&mut unbox(request).into_body(), self.receive_bytes_max).await?;
+            let probe = unary(encoded, |_: Received<pb::RangeRequest>| api::probe(&self.node));
+            return Box::pin(probe).await.map(grpc_response);
+        }
 
         // A login must not fail because of an old token, and a health check needs no user.
         let ignores_caller =
-            matches!(method, Some(Method::Authenticate | Method::Issuers)) || service == ServiceName::Health;
+            matches!(method, Some(Method::Authenticate | Method::Issuers)) || service.needs_no_user();
         let caller =
             if ignores_caller { Caller::Anonymous } else { self.caller(method, &mut request).await? };
 
@@ -537,6 +545,7 @@ impl Services {
             ServiceName::Backups => self.backups.clone().call(request).await,
             ServiceName::Upgrade => self.upgrade.clone().call(request).await,
             ServiceName::Logins => self.logins.clone().call(request).await,
+            ServiceName::Witness => self.witness.clone().call(request).await,
             ServiceName::Unknown => {
                 return failed(Status::unimplemented(format!("unknown service {service_name}")));
             }

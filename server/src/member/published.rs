@@ -68,6 +68,7 @@ pub struct Published {
     has_outage: AtomicBool,
     is_space_exhausted: AtomicBool,
     disk_stalled_since_ms: AtomicU64,
+    silent_members: watch::Sender<Arc<Vec<MemberId>>>,
     has_quota_alarm: AtomicBool,
     memory_low: AtomicBool,
     /// The status at the last change of its lists or of its cluster version.
@@ -137,6 +138,7 @@ impl Published {
             has_outage: AtomicBool::new(false),
             is_space_exhausted: AtomicBool::new(false),
             disk_stalled_since_ms: AtomicU64::new(0),
+            silent_members: watch::Sender::default(),
             has_quota_alarm: AtomicBool::new(false),
             lists: RwLock::new(status.clone()),
             engine_total_bytes: AtomicU64::new(0),
@@ -170,6 +172,9 @@ impl Published {
         self.set_outage(status.out_of_service);
         self.set_disk_stalled(status.is_disk_stuck);
         self.set_space(&status.space);
+        if !Arc::ptr_eq(&self.silent_members.borrow(), &status.silent_members) {
+            self.silent_members.send_replace(Arc::clone(&status.silent_members));
+        }
 
         if self.entry_format() != status.entry_format {
             self.entry_format.store(status.entry_format, Ordering::Release);
@@ -375,6 +380,11 @@ impl Published {
         }
         let since_ms = if is_stalled { clock::wall_ms() } else { 0 };
         self.disk_stalled_since_ms.store(since_ms, Ordering::Relaxed);
+    }
+
+    /// Follows the members from which this one receives no messages.
+    pub fn silent_members(&self) -> watch::Receiver<Arc<Vec<MemberId>>> {
+        self.silent_members.subscribe()
     }
 
     /// Returns the space that the members have reported.

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 
 use folkmoot_core::command::Kind;
+use folkmoot_core::node::OutOfService;
 use folkmoot_prometheus::{Samples, Type};
 use tonic::Code;
 
@@ -348,7 +349,7 @@ metrics! {
         };
     "folkmoot_memory_limit_bytes" Gauge [] "Resident memory above which the member closes connections." =>
         |view, out| out.value(view.node.limits().memory_bytes);
-    "folkmoot_out_of_service" Gauge [] "Whether this member sends its clients to other members, for a full disk or damaged data." =>
+    "folkmoot_out_of_service" Gauge [] "Whether this member sends its clients to other members, for a full disk, a stall or damaged data." =>
         |view, out| out.value(view.status.out_of_service().is_some());
     "folkmoot_peers_unreachable" Gauge [] "Other members that are disconnected, or accept no new connection at their peer URLs." =>
         |view, out| out.value(view.diagnostics.disconnected_peers.len());
@@ -404,6 +405,8 @@ metrics! {
         };
     "folkmoot_space_exhausted" Gauge [] "Whether this member rejects puts because no majority has room for them." =>
         |view, out| out.value(view.diagnostics.space_exhausted);
+    "folkmoot_stalled" Gauge [] "Whether this member is out of service because it has fallen behind a quorum." =>
+        |view, out| out.value(view.status.out_of_service().is_some_and(|outage| outage.cause == OutOfService::Stalled));
     "folkmoot_state_corrupt" Gauge [] "Whether this member serves no clients because its data is damaged or outvoted." =>
         |view, out| out.value(view.status.corrupt());
     "folkmoot_storage_engine_info" Gauge ["engine"] "Storage engine, as a label." =>

@@ -40,6 +40,7 @@ pub enum ServiceName {
     Backups,
     Upgrade,
     Logins,
+    Witness,
     Unknown,
 }
 
@@ -53,7 +54,12 @@ impl ServiceName {
 
     /// Returns whether a member still offers the service while it is out of service, for diagnosis and repair.
     pub fn is_for_operators(self) -> bool {
-        matches!(self, Self::Maintenance | Self::Cluster | Self::Health | Self::Activity)
+        matches!(self, Self::Maintenance | Self::Cluster | Self::Activity) || self.needs_no_user()
+    }
+
+    /// Returns whether the service only reports on the health of members, to anyone.
+    pub fn needs_no_user(self) -> bool {
+        matches!(self, Self::Health | Self::Witness)
     }
 }
 
@@ -171,6 +177,7 @@ methods! {
     TokenCreate Logins Unary "/folkmootpb.Logins/TokenCreate" "folkmoot/token/create";
     TokenList Logins Unary "/folkmootpb.Logins/TokenList" "folkmoot/token/list";
     TokenRevoke Logins Unary "/folkmootpb.Logins/TokenRevoke" "folkmoot/token/revoke";
+    SilentMembers Witness ServerStream "/folkmootpb.Witness/SilentMembers" "folkmoot/silent-members";
 }
 
 impl Method {
@@ -210,6 +217,7 @@ impl Method {
                 | ServiceName::Backups
                 | ServiceName::Upgrade
                 | ServiceName::Logins
+                | ServiceName::Witness
         )
     }
 }

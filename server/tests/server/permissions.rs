@@ -9,8 +9,8 @@ use folkmoot_proto::authpb::permission::Type as Access;
 use folkmoot_proto::etcdserverpb as pb;
 use folkmoot_proto::folkmootpb::{
     BackUpRequest, ChangesRequest, DeletionsRequest, FinalizeRequest, IssuersRequest, KeyRange, KeyRevision,
-    LogOutRequest, MemberEventsRequest, RevisionAtRequest, TokenCreateRequest, TokenListRequest,
-    TokenRevokeRequest, TopRequest, VersionsRequest, WhoAmIRequest, WritersRequest,
+    LogOutRequest, MemberEventsRequest, RevisionAtRequest, SilentMembersRequest, TokenCreateRequest,
+    TokenListRequest, TokenRevokeRequest, TopRequest, VersionsRequest, WhoAmIRequest, WritersRequest,
 };
 use folkmoot_proto::health::HealthCheckRequest;
 use folkmoot_proto::v3electionpb as election;
@@ -326,6 +326,7 @@ fn table() -> Vec<(&'static str, Bytes, Outcomes)> {
         row("/etcdserverpb.Auth/RoleDelete", &pb::AuthRoleDeleteRequest { role: name() }, ROOT),
         row("/grpc.health.v1.Health/Check", &HealthCheckRequest::default(), ALL),
         row("/grpc.health.v1.Health/Watch", &HealthCheckRequest::default(), ALL),
+        row(SILENT_MEMBERS, &SilentMembersRequest {}, ALL),
         // Must be last, because it turns off the permission checks.
         row("/etcdserverpb.Auth/AuthDisable", &pb::AuthDisableRequest {}, ROOT),
     ]
@@ -368,6 +369,8 @@ impl Decoder for Encoded {
     }
 }
 
+const SILENT_MEMBERS: &str = "/folkmootpb.Witness/SilentMembers";
+
 /// Makes a call with one request message. Returns the error message, or an empty string on success.
 async fn outcome(channel: &Channel, path: &str, message: &Bytes, token: Option<&str>) -> String {
     let mut client = tonic::client::Grpc::new(channel.clone()).max_decoding_message_size(usize::MAX);
@@ -378,6 +381,8 @@ async fn outcome(channel: &Channel, path: &str, message: &Bytes, token: Option<&
     };
     // A unary call looks the same on the wire as a server-streaming one, so this handles both.
     let first = match client.server_streaming(request, path.parse().unwrap(), Encoded).await {
+        // A lone member has nobody to report.
+        Ok(_) if path == SILENT_MEMBERS => return String::new(),
         Ok(responses) => responses.into_inner().message().await,
         Err(status) => Err(status),
     };

@@ -148,7 +148,7 @@ fn catching_up(cluster: &Cluster, member: &MemberReport) -> Option<Advice> {
              the lag grows"
         )
     } else {
-        // Damage and a full disk, the other reasons to be out of service, have their own advice.
+        // Damage and a full disk, two other reasons to be out of service, have their own advice.
         let diagnostics = member
             .diagnostics()
             .filter(|diagnostics| !diagnostics.out_of_service.is_empty() && !diagnostics.corrupt)?;
