@@ -107,29 +107,31 @@ async fn keep_alive_at_any(connections: &Connections, id: i64) -> Result<pb::Lea
         let link = if was_unanswered { connections.fresh_link(index) } else { link };
         let token = connections.current_token();
         let response = keep_alive_once(connections, link.channel.clone(), id, GrantedBy::Anyone, &token);
-        match tokio::time::timeout(attempt_timeout, response).await {
-            Ok(Ok(Some(response))) if response.ttl > 0 => {
-                connections.succeeded(index);
+        match connections.unless_late(index, attempt_timeout, response).await {
+            Some(Ok(Some(response))) if response.ttl > 0 => {
+                connections.served(index);
                 return Ok(response);
             }
             // A member reports a missing lease as a TTL of 0.
-            Ok(Ok(Some(_))) => {
+            Some(Ok(Some(_))) => {
                 let text = format!("the lease does not exist lease={id:x}");
                 return Err(Error::new(ErrorKind::LeaseNotFound, text).at(&link.name));
             }
             // The member ended the stream without a response, so try the next one.
-            Ok(Ok(None)) => {}
-            Ok(Err(status)) if token_renewals < RENEWALS_MAX && connections.needs_login(&status, &token) => {
+            Some(Ok(None)) => {}
+            Some(Err(status))
+                if token_renewals < RENEWALS_MAX && connections.needs_login(&status, &token) =>
+            {
                 token_renewals += 1;
                 connections.renew_token(&token).await?;
             }
-            Ok(Err(status)) => match status::fault(&status) {
+            Some(Err(status)) => match status::fault(&status) {
                 Fault::Refused | Fault::Denied | Fault::Token => {
                     return Err(status::error(status, &link.name));
                 }
                 _ => connections.failed(index),
             },
-            Err(_) => {
+            None => {
                 connections.failed(index);
                 attempt_timeout *= 2;
                 was_unanswered = true;

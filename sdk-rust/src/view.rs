@@ -38,7 +38,7 @@ const BUSY_MAX: Duration = Duration::from_millis(2);
 #[doc(hidden)]
 pub enum ViewEvent {
     Change(Change),
-    /// The connection to the store was lost: the view may be outdated.
+    /// The connection to the store was lost, or its member lags: the view may be outdated.
     Stale,
     /// The connection to the store was restored.
     Fresh,
@@ -250,9 +250,6 @@ impl PrefixView {
 
     /// Applies one revision to the table. If this returns an error, the next call of [`Self::next`] reads a new snapshot.
     fn apply(&mut self, batch: &WatchBatch) -> Result<()> {
-        // A batch proves that the watch is connected.
-        self.report_connection(true);
-
         let start = Instant::now();
         match self.table.apply(batch.revision, &batch.events) {
             Ok(unsettled) => self.unsettled = Some(unsettled),

@@ -31,7 +31,7 @@ use crate::clock::BootInstant;
 use crate::error::Error;
 use crate::lease_deadline::{LeaseDeadline, LostReason};
 use crate::transport::status::{self, Fault};
-use crate::transport::{Connections, Consistency, Freshness, UsedToken};
+use crate::transport::{Connections, Consistency, Freshness, UsedToken, Verdict};
 
 /// Most leases on one stream.
 const LEASES_MAX: usize = 64;
@@ -176,6 +176,8 @@ enum ConnectionEvent {
         status: Option<Status>,
         login_error: Option<Error>,
     },
+    /// The client has found the member silent.
+    Silent,
     /// Another member has renewed this lease.
     RenewedElsewhere(i64),
 }
@@ -367,7 +369,7 @@ impl Stream {
                 self.entries.values().find(|entry| entry.finds_dead(connection.last_response, now))
         {
             let waited = entry.unanswered.front().map_or(Duration::ZERO, |sent| now.since(*sent));
-            self.connections.silent_for(connection.index, waited);
+            self.connections.timed_out_after(connection.index, waited);
             self.down();
         }
     }
@@ -413,6 +415,7 @@ impl Stream {
             }
 
             entry.has_sent_fallback = true;
+            self.connections.doubt(connection.index);
             // The grace leaves no time to try the members in turn.
             let fallback_count = if is_hurrying { self.connections.member_count() } else { 1 };
             let other_members: HashSet<_> =
@@ -487,7 +490,11 @@ impl Stream {
                 Ok::<_, Status>(())
             };
 
-            let status = responses.await.err();
+            let status = tokio::select! {
+                result = responses => result.err(),
+                // Dropping the channel sends GOAWAY, so the member takes the close for no crash when it wakes up.
+                () = connections.until_judged(index, Verdict::Silent) => return report(ConnectionEvent::Silent),
+            };
             let login_error = match &status {
                 Some(status) if connections.needs_login(status, &token) => {
                     log_in_again(connections, token).await
@@ -542,6 +549,7 @@ impl Stream {
         let index = self.connection.as_ref().map_or(0, |connection| connection.index);
         match event {
             ConnectionEvent::Response(response) => self.on_response(index, response),
+            ConnectionEvent::Silent => self.down(),
             ConnectionEvent::RenewedElsewhere(lease) => {
                 // A lease is bound only while its newest keepalive is from this stream. The delay keeps
                 // keepalives and fallbacks from multiplying each other in a slow cluster.
@@ -562,8 +570,7 @@ impl Stream {
 
     /// Passes a response of the member `index` to its lease, as the acknowledgement of the oldest unanswered keepalive.
     fn on_response(&mut self, index: usize, response: pb::LeaseKeepAliveResponse) {
-        self.connections.succeeded(index);
-        self.connections.outage_log.served();
+        self.connections.served(index);
         self.connections.renew_ahead();
         self.backoff.reset();
         let now = BootInstant::now();
@@ -653,8 +660,7 @@ async fn renew_at(
 
     match tokio::time::timeout(time_left, response).await {
         Ok(Ok(Some(response))) => {
-            connections.succeeded(index);
-            connections.outage_log.served();
+            connections.served(index);
             deadline.acknowledged(sent, response.ttl, BootInstant::now());
             return true;
         }

@@ -74,12 +74,6 @@ impl OutageLog {
             tracing::warn!(?duration, "store available again");
         }
     }
-
-    /// Returns whether the store has served the client after `time`, and no outage was logged since.
-    pub fn is_serving_since(&self, time: Instant) -> bool {
-        let state = self.0.lock();
-        state.logged_start.is_none() && state.last_served.is_some_and(|served| served > time)
-    }
 }
 
 /// Returns whether this error needs no log line: it follows from an outage, a lost session or a close.

@@ -16,6 +16,7 @@ use super::connections::Connections;
 use super::denial::NeedsPermissions;
 use super::endpoint::{ChannelKind, Link};
 use super::login::RENEWALS_MAX;
+use super::pool::Verdict;
 use super::revision_tracker::Freshness;
 use super::status::{self, Fault};
 use super::token::UsedToken;
@@ -52,7 +53,7 @@ impl Connections {
             self.check()?;
         }
 
-        let send = |link: Arc<Link>, token: UsedToken, attempt_timeout| {
+        let send = |link: Arc<Link>, token: UsedToken, limit| {
             let mut request = Request::new(message.clone());
             self.secret.add_to(request.metadata_mut().as_mut());
             if let Some(token) = token {
@@ -65,10 +66,11 @@ impl Connections {
             }
             let response = rpc(link.channel.clone(), request);
             async move {
-                match tokio::time::timeout(attempt_timeout, response).await {
-                    Ok(response) => Ok(response.map(Response::into_inner)),
+                tokio::select! {
+                    biased;
+                    response = response => Ok(response.map(Response::into_inner)),
                     // The request may have reached the member, so assume that it was sent.
-                    Err(_) => Err(TimedOut { was_sent: true }),
+                    () = self.until_limit(limit) => Err(TimedOut { was_sent: true }),
                 }
             }
         };
@@ -91,9 +93,11 @@ impl Connections {
         self.check()?;
 
         let message = unary_channel::framed(request);
-        let send = |link: Arc<Link>, token, attempt_timeout| {
+        let send = |link: Arc<Link>, token, limit| {
             let message = message.clone();
-            async move { link.kv_channel.call(method, message, &token, &self.secret, attempt_timeout).await }
+            async move {
+                link.kv_channel.call(method, message, &token, &self.secret, self.until_limit(limit)).await
+            }
         };
 
         let timer = RequestTimer::start();
@@ -142,7 +146,7 @@ impl Connections {
         &self,
         call: CallOptions,
         kind: ChannelKind,
-        send: impl Fn(Arc<Link>, UsedToken, Duration) -> F,
+        send: impl Fn(Arc<Link>, UsedToken, AttemptLimit) -> F,
     ) -> Result<R>
     where
         R: HasHeader,
@@ -163,23 +167,20 @@ impl Connections {
             let token = self.token.current();
             let revision_mark = self.seen.mark();
             let time_left = retries.until - now;
-            let attempt_timeout = self.attempt_timeout(call, time_left);
+            let limit = self.attempt_limit(call, index, time_left);
             let connection_mark = link.mark(kind);
 
-            // If the caller cancels the call after a long wait, dropping this guard marks the member as unresponsive.
-            let attempt_guard = AttemptGuard { connections: self, index, since: Instant::now() };
-            let reply = send(link.clone(), token.clone(), attempt_timeout).await;
-            // The call was not cancelled, so disarm the guard. The outcome is handled below.
-            std::mem::forget(attempt_guard);
+            let reply = send(link.clone(), token.clone(), limit).await;
 
             // Classify the failure, and record the member's health. A response leaves the iteration here.
             let fault;
             let error;
             match reply {
                 Ok(Ok(response)) => {
-                    self.succeeded(index);
                     if call.needs_leader() {
-                        self.outage_log.served();
+                        self.served(index);
+                    } else {
+                        self.responded(index);
                     }
                     match self.check_header(response.header(), revision_mark, call.consistency) {
                         Freshness::Fresh => return Ok(response),
@@ -206,7 +207,7 @@ impl Connections {
                     if has_connection_failed {
                         self.failed(index);
                     } else {
-                        self.succeeded(index);
+                        self.responded(index);
                     }
 
                     // The connection may have failed because the member rejects the client certificate.
@@ -226,20 +227,26 @@ impl Connections {
                     error = self.explain(status, &link);
                 }
                 Err(TimedOut { was_sent }) => {
+                    let has_left_member = now.elapsed() < limit.timeout;
                     // An attempt that started just before the deadline does not count against the member.
                     let is_late_retry = retries.last_error.is_some() && time_left < ATTEMPT_MIN;
                     let has_no_effect = !was_sent || call.safety == Safety::Read;
-                    if is_late_retry && has_no_effect {
+                    if is_late_retry && has_no_effect && !has_left_member {
                         return Err(self.out_of_time(&retries, retries.last_error.clone()));
                     }
 
-                    self.silent(index);
+                    // A member that was left has its verdict already, and may have recovered since.
+                    if !has_left_member {
+                        self.timed_out(index);
+                    }
                     let text = match was_sent {
                         true => NO_RESPONSE,
                         false => "member did not accept the request in time",
                     };
                     fault = if was_sent { Fault::Ambiguous } else { Fault::NotSent };
-                    error = Error::new(ErrorKind::DeadlineExceeded, text).at(&link.name);
+                    let kind =
+                        if has_left_member { ErrorKind::Unavailable } else { ErrorKind::DeadlineExceeded };
+                    error = Error::new(kind, text).at(&link.name);
                 }
             }
 
@@ -287,16 +294,24 @@ impl Connections {
         }
     }
 
-    /// Returns how long one attempt may take, when the call has the time `left`.
-    fn attempt_timeout(&self, call: CallOptions, left: Duration) -> Duration {
-        let can_try_another = call.safety != Safety::Once && call.only.is_none() && self.member_count() != 1;
-        if !can_try_another {
-            return left;
-        }
+    /// Returns when to give up an attempt at the member `index`, if the call has the time `left`.
+    fn attempt_limit(&self, call: CallOptions, index: usize, left: Duration) -> AttemptLimit {
+        let (timeout, verdict) = if call.only.is_some() || self.member_count() == 1 {
+            (left, None)
+        } else if call.safety == Safety::Once {
+            (left, Some(Verdict::Silent))
+        } else {
+            // If only this connection is dead, the member passes its checks. It must not use up the whole timeout.
+            ((left / 2).max(ATTEMPT_MIN).min(left), Some(Verdict::Late))
+        };
+        AttemptLimit { index, timeout, verdict }
+    }
 
-        // A member that accepts the request but does not answer must not use up the whole timeout.
-        let share = (left / 2).max(ATTEMPT_MIN);
-        share.min(left)
+    async fn until_limit(&self, AttemptLimit { index, timeout, verdict }: AttemptLimit) {
+        match verdict {
+            Some(verdict) => self.until_given_up(index, verdict, timeout).await,
+            None => tokio::time::sleep(timeout).await,
+        }
     }
 
     /// Renews the `token` with which an attempt has met `error`. Fails if another attempt would not help.
@@ -333,6 +348,15 @@ impl Connections {
         refusers.insert(index);
         refusers.len() >= self.member_count()
     }
+}
+
+/// When an attempt is given up.
+#[derive(Clone, Copy)]
+struct AttemptLimit {
+    index: usize,
+    timeout: Duration,
+    /// The verdict on the member that ends the attempt before its timeout.
+    verdict: Option<Verdict>,
 }
 
 /// The state of one call between its attempts.
@@ -377,22 +401,6 @@ impl Retries {
     /// Sleeps until the next attempt is due.
     fn pause(&mut self) -> tokio::time::Sleep {
         tokio::time::sleep_until(next_attempt(Instant::now(), self.backoff.next(), self.until))
-    }
-}
-
-/// Guard for an attempt in progress. If dropped after [`ATTEMPT_MIN`] or longer, it marks the member as unresponsive.
-/// Otherwise a hung member would go unnoticed when callers cancel before the client's own timeout.
-struct AttemptGuard<'a> {
-    connections: &'a Connections,
-    index: usize,
-    since: Instant,
-}
-
-impl Drop for AttemptGuard<'_> {
-    fn drop(&mut self) {
-        if self.since.elapsed() >= ATTEMPT_MIN && self.connections.check().is_ok() {
-            self.connections.silent(self.index);
-        }
     }
 }
 

@@ -38,6 +38,8 @@ pub(crate) struct Connections {
     /// for the client's lifetime.
     pub(super) links: RwLock<Vec<Arc<Link>>>,
     pub(super) pool: Mutex<Pool>,
+    /// Wakes all who wait for a verdict, or for the end of a check.
+    pub(super) pool_changed: Notify,
     /// The newest result of [`Self::fresh_link`] for each member, and when it was created.
     pub(super) fresh_links: Mutex<HashMap<usize, (Weak<Link>, Instant)>>,
     /// Decides which members the client uses. Must be locked before `links` and `pool`.
@@ -87,6 +89,7 @@ impl Connections {
             dialer,
             links: RwLock::new(links),
             pool,
+            pool_changed: Notify::new(),
             fresh_links: Mutex::default(),
             roster,
             last_lookup: watch::Sender::new(None),

@@ -209,10 +209,10 @@ impl Connections {
             // One silent member must not use up the whole timeout.
             let attempt_timeout = (until - Instant::now()).min(self.options.request_timeout / 2);
 
-            let reply = tokio::time::timeout(attempt_timeout, client.authenticate(message.clone())).await;
+            let reply = self.unless_late(index, attempt_timeout, client.authenticate(message.clone())).await;
             let error = match reply {
-                Ok(Ok(response)) => {
-                    self.succeeded(index);
+                Some(Ok(response)) => {
+                    self.responded(index);
                     let user = response.metadata().get(USER_HEADER).and_then(|name| name.to_str().ok());
                     self.token.user.store(user.map(|name| name.to_owned().into()));
 
@@ -227,11 +227,11 @@ impl Connections {
                     self.token.set(Some(token));
                     return Ok(Attempt::LoggedIn);
                 }
-                Ok(Err(status)) if status.message() == "etcdserver: authentication is not enabled" => {
+                Some(Err(status)) if status.message() == "etcdserver: authentication is not enabled" => {
                     self.token.set(None);
                     return Ok(Attempt::LoggedIn);
                 }
-                Ok(Err(status))
+                Some(Err(status))
                     if is_replaceable
                         && (is_refused_token(&status) || status::is_postponed_login(&status)) =>
                 {
@@ -239,11 +239,11 @@ impl Connections {
                     self.explain(status, &link);
                     return Ok(Attempt::StaleToken(message.password));
                 }
-                Ok(Err(status)) if is_refused_token(&status) => {
+                Some(Err(status)) if is_refused_token(&status) => {
                     let error = self.explain(status, &link);
                     return Ok(Attempt::RefusedToken { password: message.password, error });
                 }
-                Ok(Err(status)) => {
+                Some(Err(status)) => {
                     let fault = status::fault(&status);
                     let error = self.explain(status, &link);
                     match fault {
@@ -254,7 +254,7 @@ impl Connections {
                         Fault::NotSent | Fault::Broken => self.failed(index),
                         // The member responded, so it is healthy, even if it is too busy with other logins to serve
                         // this one.
-                        Fault::Busy | Fault::Ambiguous | Fault::Token => self.succeeded(index),
+                        Fault::Busy | Fault::Ambiguous | Fault::Token => self.responded(index),
                     }
 
                     // A rejected client certificate explains the failure better. It is final once all members agree.
@@ -264,7 +264,7 @@ impl Connections {
                         None => error,
                     }
                 }
-                Err(_) => {
+                None => {
                     self.failed(index);
                     Error::new(ErrorKind::DeadlineExceeded, "no response from the member in time")
                 }

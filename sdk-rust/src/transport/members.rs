@@ -78,6 +78,7 @@ impl Connections {
         for index in retired {
             pool.retire(index);
         }
+        self.pool_changed.notify_waiters();
     }
 
     /// Returns whether any endpoint is a DNS name that expands to a list of members.
@@ -143,6 +144,13 @@ impl Connections {
     pub fn pick(&self, avoid: Option<usize>) -> (usize, Arc<Link>) {
         let index = self.pool.lock().pick(avoid);
         (index, self.link(index))
+    }
+
+    /// Returns a random member other than `index`, and no suspect unless all are. Leaves the round robin as it is.
+    pub fn pick_other(&self, index: usize) -> Option<usize> {
+        let pool = self.pool.lock();
+        let others = pool.in_use().into_iter().filter(|other| *other != index);
+        others.min_by_key(|other| (pool.verdict(*other), rand::random::<u32>()))
     }
 
     /// Returns the number of members in use, including suspects.

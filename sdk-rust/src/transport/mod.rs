@@ -38,6 +38,7 @@ pub(crate) use self::call::{CallOptions, Safety};
 pub(crate) use self::client_secret::ClientSecret;
 pub(crate) use self::connections::Connections;
 pub(crate) use self::login::RENEWALS_MAX;
+pub(crate) use self::pool::Verdict;
 pub(crate) use self::revision_tracker::{Consistency, Freshness, Mark};
 pub use self::sockets::SocketSource;
 pub use self::token::ANONYMOUS;

@@ -1,19 +1,48 @@
-//! Selection of the member for the next call. Performs no I/O.
+//! The verdict on each member, and the selection of the member for the next call. Performs no I/O.
 //!
-//! A member's health is derived from its recent calls. A member that timed out, or was unreachable three times in a
-//! row, becomes a suspect. Suspects are picked last until they respond again, because a call that cannot be retried
-//! could spend its whole timeout waiting for a dead member. Probing suspects is left to the caller.
+//! A member that timed out, or was unreachable three times in a row, becomes a suspect, and is picked last. Only a
+//! [check](super::probe), which compares it with another member, makes the calls and streams that it has leave it.
 
 const FAILURES_MAX: u32 = 3;
+
+/// What a client thinks of a member, from good to bad (C-2).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Verdict {
+    #[default]
+    Serving,
+    /// New calls prefer other members.
+    Suspect,
+    /// Calls that can be repeated leave it too.
+    Late,
+    /// All calls and streams leave it.
+    Silent,
+}
+
+/// A running check of a member. It ends when the member serves a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Check {
+    pub index: usize,
+    /// Whether another member has already found this one silent for over a second.
+    pub is_reported: bool,
+    number: u64,
+}
 
 #[derive(Clone, Debug, Default)]
 struct MemberState {
     /// Failures since the last response.
     failures: u32,
-    /// Whether the member is suspected of being down, and so is picked last.
-    is_suspect: bool,
+    verdict: Verdict,
+    check: Option<Check>,
+    /// The event number of its last response.
+    last_response: u64,
     /// Whether the member is not used any more.
     retired: bool,
+}
+
+impl MemberState {
+    fn is_suspect(&self) -> bool {
+        self.verdict != Verdict::Serving
+    }
 }
 
 /// How a call failed.
@@ -22,7 +51,7 @@ pub(crate) enum Failure {
     /// The connection failed, or could not be opened.
     Broken,
     /// No response arrived in time.
-    Silent,
+    TimedOut,
 }
 
 /// Health of all members, and the round-robin position.
@@ -32,6 +61,8 @@ pub(crate) struct Pool {
     cursor: usize,
     /// Indexes of the members in the zone of the client.
     preferred: Vec<usize>,
+    /// Numbers responses and checks.
+    events: u64,
 }
 
 impl Pool {
@@ -39,7 +70,12 @@ impl Pool {
     /// together.
     pub fn new(count: usize, cursor: usize) -> Self {
         assert!(count > 0, "a client has at least one endpoint");
-        Self { slots: vec![MemberState::default(); count], cursor: cursor % count, preferred: Vec::new() }
+        Self {
+            slots: vec![MemberState::default(); count],
+            cursor: cursor % count,
+            preferred: Vec::new(),
+            events: 0,
+        }
     }
 
     /// Sets the preferred members. The first attempt of each call goes to one of them, if any is healthy.
@@ -61,7 +97,7 @@ impl Pool {
         // `false` sorts first, and among equals the first in the round robin wins.
         let chosen = round_robin
             .filter(|index| !self.slots[*index].retired)
-            .min_by_key(|index| (self.slots[*index].is_suspect, is_second_choice(*index)))
+            .min_by_key(|index| (self.slots[*index].is_suspect(), is_second_choice(*index)))
             .expect("there is at least one");
         self.cursor = (chosen + 1) % count;
         chosen
@@ -82,10 +118,48 @@ impl Pool {
         self.slots.iter().all(|slot| slot.retired || slot.failures > 0)
     }
 
-    /// Returns whether the member is in use and a suspect.
-    pub fn is_suspect(&self, index: usize) -> bool {
-        let slot = &self.slots[index];
-        slot.is_suspect && !slot.retired
+    pub fn verdict(&self, index: usize) -> Verdict {
+        self.slots[index].verdict
+    }
+
+    /// Returns whether the member has at least this verdict, and a better member is left.
+    pub fn should_leave(&self, index: usize, verdict: Verdict) -> bool {
+        self.verdict(index) >= verdict && self.slots.iter().any(|slot| !slot.retired && !slot.is_suspect())
+    }
+
+    /// Returns the members to compare this one with, the most promising first. Two suspects are not compared, so an
+    /// outage multiplies no probes.
+    pub fn references(&self, index: usize) -> Vec<usize> {
+        let is_suspect = |index: usize| self.slots[index].is_suspect();
+        let mut others = self.in_use();
+        others.retain(|&other| other != index && !(is_suspect(index) && is_suspect(other)));
+        others.sort_by_key(|&other| (is_suspect(other), std::cmp::Reverse(self.slots[other].last_response)));
+        others
+    }
+
+    /// Starts a check, unless the member has one. A report replaces a check that had none.
+    pub fn begin_check(&mut self, index: usize, is_reported: bool) -> Option<Check> {
+        let slot = &mut self.slots[index];
+        if slot.retired || slot.check.is_some_and(|check| check.is_reported || !is_reported) {
+            return None;
+        }
+        self.events += 1;
+        slot.check = Some(Check { index, is_reported, number: self.events });
+        slot.check
+    }
+
+    pub fn is_running(&self, check: Check) -> bool {
+        let slot = &self.slots[check.index];
+        slot.check == Some(check) && !slot.retired
+    }
+
+    /// Records the finding of a check, unless it has ended. Returns whether the verdict is now worse.
+    pub fn judge(&mut self, check: Check, verdict: Verdict) -> bool {
+        let is_news = self.is_running(check) && verdict > self.verdict(check.index);
+        if is_news {
+            self.slots[check.index].verdict = verdict;
+        }
+        is_news
     }
 
     /// Adds a member, with the next index.
@@ -108,9 +182,28 @@ impl Pool {
         }
     }
 
-    /// Records that the member answered, even with an error.
-    pub fn succeeded(&mut self, index: usize) {
-        self.slots[index] = MemberState { retired: self.slots[index].retired, ..MemberState::default() };
+    /// Records a response that a member can give without a quorum, such as an error. That refutes no check. Returns
+    /// whether the verdict has changed.
+    pub fn responded(&mut self, index: usize) -> bool {
+        self.events += 1;
+        let slot = &mut self.slots[index];
+        slot.failures = 0;
+        slot.last_response = self.events;
+
+        let is_cleared = slot.verdict == Verdict::Suspect;
+        if is_cleared {
+            slot.verdict = Verdict::Serving;
+        }
+        is_cleared
+    }
+
+    /// Records a response that needed a quorum. Returns whether that has changed the verdict or ended a check.
+    pub fn served(&mut self, index: usize) -> bool {
+        let was_suspect = self.slots[index].is_suspect();
+        self.responded(index);
+        let slot = &mut self.slots[index];
+        slot.verdict = Verdict::Serving;
+        slot.check.take().is_some() || was_suspect
     }
 
     /// Records a failure. Returns whether it made the member a suspect.
@@ -118,15 +211,20 @@ impl Pool {
         let slot = &mut self.slots[index];
         slot.failures = slot.failures.saturating_add(1);
 
-        let was_suspect = slot.is_suspect;
-        slot.is_suspect |= failure == Failure::Silent || slot.failures >= FAILURES_MAX;
-        slot.is_suspect && !was_suspect
+        let is_new_suspect =
+            !slot.is_suspect() && (failure == Failure::TimedOut || slot.failures >= FAILURES_MAX);
+        if is_new_suspect {
+            slot.verdict = Verdict::Suspect;
+        }
+        is_new_suspect
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::Failure::{Broken, Silent};
+    use proptest::prelude::*;
+
+    use super::Failure::{Broken, TimedOut};
     use super::*;
 
     fn picks<const N: usize>(pool: &mut Pool) -> [usize; N] {
@@ -141,13 +239,13 @@ mod tests {
     #[test]
     fn c_2_an_unresponsive_member_is_tried_last_until_it_responds() {
         let mut pool = Pool::new(3, 0);
-        assert!(pool.failed(0, Silent));
-        assert!(!pool.failed(0, Silent), "the member is already a suspect");
+        assert!(pool.failed(0, TimedOut));
+        assert!(!pool.failed(0, TimedOut), "the member is already a suspect");
         assert_eq!(picks(&mut pool), [1, 2, 1, 2]);
         assert_eq!([pool.pick(Some(1)), pool.pick(Some(2))], [2, 1]);
-        pool.failed(1, Silent);
+        pool.failed(1, TimedOut);
         assert_eq!(pool.pick(Some(2)), 2, "a member that failed once is preferred to silent members");
-        pool.succeeded(0);
+        pool.responded(0);
         assert_eq!(picks(&mut pool), [0, 2, 0]);
     }
 
@@ -158,7 +256,7 @@ mod tests {
         assert_eq!(picks(&mut pool), [0, 1]);
         assert!(pool.failed(0, Broken));
         assert_eq!(picks(&mut pool), [1, 1]);
-        pool.succeeded(0);
+        pool.responded(0);
         assert!(!pool.failed(0, Broken));
         assert_eq!(picks(&mut pool), [0, 1]);
     }
@@ -166,8 +264,8 @@ mod tests {
     #[test]
     fn c_2_suspects_are_picked_round_robin_if_no_member_is_healthy() {
         let mut pool = Pool::new(2, 0);
-        pool.failed(0, Silent);
-        pool.failed(1, Silent);
+        pool.failed(0, TimedOut);
+        pool.failed(1, TimedOut);
         assert_eq!(picks(&mut pool), [0, 1, 0]);
         assert_eq!([pool.pick(Some(1)), pool.pick(Some(1))], [0, 0]);
     }
@@ -178,15 +276,15 @@ mod tests {
         pool.add();
         assert_eq!(picks(&mut pool), [0, 1, 2, 0]);
         pool.retire(1);
-        pool.succeeded(1);
+        pool.responded(1);
         assert_eq!(picks(&mut pool), [2, 0, 2, 0], "a response does not restore a retired member");
         pool.retire(0);
         pool.retire(2);
         assert_eq!((pool.len(), pool.pick(Some(2))), (1, 2));
-        pool.failed(1, Silent);
-        pool.failed(2, Silent);
+        pool.failed(1, TimedOut);
+        pool.failed(2, TimedOut);
         assert_eq!(pool.pick(None), 2, "a retired member is never picked");
-        assert_eq!([1, 2].map(|index| pool.is_suspect(index)), [false, true]);
+        assert_eq!(pool.begin_check(1, false), None);
         pool.reinstate(1);
         assert_eq!(picks(&mut pool), [1, 1], "a restored member has no recorded failures");
     }
@@ -197,8 +295,8 @@ mod tests {
         pool.prefer(vec![1, 2]);
         assert_eq!(picks(&mut pool), [1, 2, 1, 2]);
         assert_eq!(pool.pick(Some(2)), 3);
-        pool.failed(1, Silent);
-        pool.failed(2, Silent);
+        pool.failed(1, TimedOut);
+        pool.failed(2, TimedOut);
         assert_eq!(picks(&mut pool), [0, 3, 0]);
     }
 
@@ -212,7 +310,7 @@ mod tests {
         assert!(!pool.all_fail());
         pool.failed(1, Broken);
         assert!(pool.all_fail());
-        pool.succeeded(0);
+        pool.responded(0);
         assert!(!pool.all_fail());
     }
 
@@ -222,5 +320,60 @@ mod tests {
         assert_eq!(pool.pick(Some(0)), 1);
         assert_eq!(pool.pick(Some(0)), 1);
         assert_eq!(Pool::new(1, 0).pick(Some(0)), 0);
+    }
+
+    #[test]
+    fn c_2_only_a_response_that_needed_a_quorum_refutes_a_check() {
+        let mut pool = Pool::new(2, 0);
+        let check = pool.begin_check(0, false).unwrap();
+        assert_eq!(pool.begin_check(0, false), None);
+
+        assert!(pool.judge(check, Verdict::Late));
+        pool.responded(0);
+        assert!(pool.should_leave(0, Verdict::Late) && !pool.should_leave(0, Verdict::Silent));
+
+        assert!(pool.served(0));
+        assert!(!pool.judge(check, Verdict::Silent));
+        assert_eq!(picks(&mut pool), [0, 1]);
+    }
+
+    proptest! {
+        #[test]
+        fn c_2_a_member_is_left_only_after_a_check_and_only_for_a_better_one(
+            count in 1_usize..6,
+            steps in prop::collection::vec((0_usize..6, 0_u8..9), 0..60),
+        ) {
+            let mut pool = Pool::new(count, 0);
+            let mut is_judged = vec![false; count];
+            let mut checks = Vec::new();
+            for (member, step) in steps {
+                let index = member % count;
+                match step {
+                    0 => drop(pool.failed(index, Broken)),
+                    1 => drop(pool.failed(index, TimedOut)),
+                    2 => drop(pool.responded(index)),
+                    3 => {
+                        pool.served(index);
+                        is_judged[index] = false;
+                    }
+                    4 => pool.retire(index),
+                    5 => pool.reinstate(index),
+                    6 => checks.extend(pool.begin_check(index, member % 2 == 0)),
+                    _ => for check in checks.iter().filter(|check| check.index == index) {
+                        is_judged[index] |= pool.judge(*check, [Verdict::Late, Verdict::Silent][member % 2]);
+                    },
+                }
+
+                for index in pool.in_use() {
+                    if pool.should_leave(index, Verdict::Late) {
+                        let next = pool.pick(Some(index));
+                        prop_assert!(is_judged[index]);
+                        prop_assert_eq!(pool.verdict(next), Verdict::Serving);
+                    }
+                    // Otherwise the member could stay a last resort for good.
+                    prop_assert!(pool.verdict(index) < Verdict::Late || pool.slots[index].check.is_some());
+                }
+            }
+        }
     }
 }

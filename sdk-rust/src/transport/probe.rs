@@ -1,54 +1,59 @@
-//! Probes unresponsive members ("suspects") in the background, so that no user call has to wait for them.
+//! The check of a member: probes it until it serves a request, and compares it with another member meanwhile (C-2).
+//!
+//! Each step towards a worse verdict needs another response from another member. If the whole cluster is slow, the
+//! checked member responds first, and nobody moves.
 
 use std::sync::Weak;
 use std::time::Duration;
 
 use folkmoot_proto::etcdserverpb as pb;
-use tokio::time::Instant;
+use folkmoot_proto::etcdserverpb::kv_client::KvClient;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{StreamExt as _, future};
+use tokio::time::{sleep, timeout};
 
-use super::call::CallOptions;
 use super::connections::Connections;
-use super::unary_channel::Method;
+use super::pool::{Check, Verdict};
+use super::status;
+use super::unary_channel::{self, Method, PROBE_HEADER};
+use super::verdict::NO_RESPONSE;
 use crate::backoff::Backoff;
-use crate::error::Result;
-use crate::outage::is_outage;
+use crate::error::{Error, ErrorKind, Result};
 
+/// A healthy member responds within this time, so that no other is probed. Its jitter spreads the moves of a fleet.
+const HEAD_START_MS: std::ops::Range<u64> = 50..200;
+/// Time from another member's first response to the verdict `Late`. Also the time that each reference gets alone.
+const GRACE: Duration = Duration::from_millis(250);
+/// Time from `Late` to `Silent`, so that one slow sync fails no write and moves no stream.
+const SILENT_AFTER: Duration = Duration::from_secs(1);
+/// Timeout of a probe. It covers an election.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Bounds of the pauses between the rounds of a check.
 const PAUSE_FIRST: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 
-/// Probes a member immediately and then at growing intervals, until it answers or the client is closed.
-pub(crate) async fn follow(connections: Weak<Connections>, index: usize) {
+/// Runs a check until the member serves a request or is retired, or the client is closed.
+pub(super) async fn run(connections: Weak<Connections>, check: Check) {
     let mut backoff = Backoff::new(PAUSE_FIRST, PAUSE_MAX);
-    let mut was_reported = false;
-    let suspected = Instant::now();
+    let mut was_logged = false;
     loop {
         let Some(strong) = connections.upgrade().filter(|connections| connections.check().is_ok()) else {
             return;
         };
         let mut closing = strong.closing();
-        // While no member serves the client, the outage log reports them all in one line (C-15).
-        let did_others_serve = strong.outage_log.is_serving_since(suspected);
-        let response = tokio::select! {
-            response = probe(&strong, index) => response,
+        let round = future::join(strong.probe(check.index), judge(&strong, check, &mut was_logged));
+        tokio::select! {
+            biased;
+            () = strong.until_pool(|pool| !pool.is_running(check)) => {}
             _ = closing.changed() => return,
-        };
-        // An idle client sends no other request that would show the end of an outage.
-        if !response.as_ref().is_err_and(is_outage) && !strong.is_suspect(index) {
-            strong.outage_log.served();
+            _ = round => {}
         }
 
-        let url = strong.link(index).name.clone();
-        // Stop probing once the member has responded, to the probe or to another call, or is no longer in use.
-        if !strong.is_suspect(index) {
-            if was_reported {
-                tracing::warn!(%url, "member responds again");
+        if !strong.pool.lock().is_running(check) {
+            if was_logged && strong.pool.lock().verdict(check.index) == Verdict::Serving {
+                tracing::warn!(url = %strong.link(check.index).name, "member responds again");
             }
             return;
-        }
-        let is_news = !was_reported && did_others_serve && strong.outage_log.is_serving_since(suspected);
-        if is_news && let Err(error) = response {
-            tracing::warn!(%url, error = error.as_field(), "member does not respond, using other members first");
-            was_reported = true;
         }
 
         // Do not keep the connections alive during the pause.
@@ -60,9 +65,89 @@ pub(crate) async fn follow(connections: Weak<Connections>, index: usize) {
     }
 }
 
-/// Probes with a linearizable read, which needs a quorum. A local read would succeed even on a partitioned member.
-async fn probe(connections: &Connections, index: usize) -> Result<()> {
-    let call = CallOptions { only: Some(index), ..CallOptions::read() };
-    let message = pb::RangeRequest { key: vec![0].into(), limit: 1, ..Default::default() };
-    connections.unary_kv::<pb::RangeResponse>(call, Method::Range, &message).await.map(drop)
+/// Worsens the verdict on the checked member, step by step, for as long as another member responds.
+async fn judge(connections: &Connections, check: Check, was_logged: &mut bool) {
+    if connections.pool.lock().verdict(check.index) == Verdict::Silent {
+        return;
+    }
+    sleep(Duration::from_millis(rand::random_range(HEAD_START_MS))).await;
+    if !connections.does_another_serve(check.index).await {
+        return;
+    }
+
+    // The first probe may have failed during an outage that has just ended.
+    let mut probe = std::pin::pin!(future::maybe_done(connections.probe(check.index)));
+    let steps = async {
+        let first = if check.is_reported { Verdict::Silent } else { Verdict::Late };
+        connections.judge_after(GRACE, check, first).await
+            && (check.is_reported || connections.judge_after(SILENT_AFTER, check, Verdict::Silent).await)
+    };
+    let is_silent = tokio::select! {
+        is_silent = steps => is_silent,
+        never = async { probe.as_mut().await; future::pending().await } => never,
+    };
+
+    if is_silent && !std::mem::replace(was_logged, true) {
+        let failure = probe.take_output().and_then(Result::err);
+        let error = failure.unwrap_or_else(|| Error::new(ErrorKind::DeadlineExceeded, NO_RESPONSE));
+        let url = connections.link(check.index).name.clone();
+        tracing::warn!(%url, error = error.as_field(), "member does not respond, using other members first");
+    }
+}
+
+impl Connections {
+    /// Gives the checked member this verdict, if another member responds after the pause. Returns whether one did.
+    async fn judge_after(&self, pause: Duration, check: Check, verdict: Verdict) -> bool {
+        sleep(pause).await;
+        let does_another_serve = self.does_another_serve(check.index).await;
+        if does_another_serve && self.pool.lock().judge(check, verdict) {
+            self.pool_changed.notify_waiters();
+        }
+        does_another_serve
+    }
+
+    /// Probes the other members, each a moment after the previous one, until one serves.
+    async fn does_another_serve(&self, index: usize) -> bool {
+        let references = self.pool.lock().references(index);
+        let probe = |(position, other): (u32, usize)| async move {
+            sleep(GRACE * position).await;
+            self.probe(other).await.is_ok()
+        };
+        let probes: FuturesUnordered<_> = (0..).zip(references).map(probe).collect();
+        probes.any(future::ready).await
+    }
+
+    /// Asks a member for a linearizable read, and records a success. A local read would also work without a quorum.
+    ///
+    /// The request has no token, because a login could be the very call that hangs. etcd denies it, but only after the
+    /// read has reached a quorum.
+    async fn probe(&self, index: usize) -> Result<()> {
+        let link = self.link(index);
+        let message = pb::RangeRequest { key: vec![0].into(), count_only: true, ..Default::default() };
+        let outcome = |result| match result {
+            Err(status) if status::fault(&status).is_unavailability() => Err(self.explain(status, &link)),
+            _ => Ok(()),
+        };
+
+        // Streams use this connection, and it has no large KV request that the probe would wait behind.
+        let probes = async {
+            let mut request = tonic::Request::new(message.clone());
+            request.metadata_mut().insert(PROBE_HEADER, tonic::metadata::MetadataValue::from_static("true"));
+            outcome(KvClient::new(link.channel.clone()).range(request).await.map(drop))?;
+
+            // A suspect may have lost only the other connection.
+            if self.pool.lock().verdict(index) == Verdict::Serving || !link.kv_channel.is_open() {
+                return Ok(());
+            }
+            let message = unary_channel::framed(&message);
+            let never = future::pending();
+            let response = link.kv_channel.call(Method::Probe, message, &None, &self.secret, never).await;
+            outcome(response.expect("is never given up").map(|_: pb::RangeResponse| ()))
+        };
+
+        let late = |_| Error::new(ErrorKind::DeadlineExceeded, NO_RESPONSE);
+        timeout(PROBE_TIMEOUT, probes).await.map_err(late)??;
+        self.served(index);
+        Ok(())
+    }
 }

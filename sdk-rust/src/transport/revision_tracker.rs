@@ -149,6 +149,11 @@ impl RevisionTracker {
         self.epoch.send_modify(|epoch| *epoch += 1);
     }
 
+    /// Returns the highest revision that the store is known to have reached.
+    pub fn revision(&self) -> i64 {
+        self.state.lock().revision
+    }
+
     /// Returns the cluster id, or 0 before the first response.
     pub fn cluster_id(&self) -> u64 {
         self.state.lock().cluster_id

@@ -11,6 +11,7 @@ use std::error::Error as StdError;
 use std::future::poll_fn;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
+use std::task::{Poll, ready};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -47,8 +48,10 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin + 'static> Socket for S {}
 /// Function that opens a connection.
 type Dial = Box<dyn Fn() -> BoxFuture<'static, Result<Box<dyn Socket>, BoxError>> + Send + Sync>;
 
-/// Limit of concurrent calls until the member has announced its own. Other clients use the same value.
-const CALLS_AT_FIRST: usize = 100;
+/// Makes a member of Folkmoot answer a `Range` call without reading a key or checking a user. etcd ignores it.
+pub(super) const PROBE_HEADER: &str = "folkmoot-probe";
+/// Longest wait for the member's settings on a new connection.
+const SETTINGS_TIMEOUT: Duration = PING_INTERVAL.saturating_add(PING_TIMEOUT);
 /// Concurrency limit to use if the member announces none.
 const CALLS_MAX: usize = 1 << 20;
 /// Number of cancelled streams that h2 tracks in case a late response arrives. h2 treats a response on an untracked
@@ -58,9 +61,11 @@ const GIVEN_UP_MAX: usize = 100_000;
 const GIVEN_UP_FOR: Duration = Duration::from_secs(30);
 
 /// The methods that are called on this connection.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Method {
     Range,
+    /// A `Range` with [`PROBE_HEADER`].
+    Probe,
     Put,
     DeleteRange,
     Txn,
@@ -69,7 +74,7 @@ pub(crate) enum Method {
 impl Method {
     fn path(self) -> PathAndQuery {
         PathAndQuery::from_static(match self {
-            Self::Range => "/etcdserverpb.KV/Range",
+            Self::Range | Self::Probe => "/etcdserverpb.KV/Range",
             Self::Put => "/etcdserverpb.KV/Put",
             Self::DeleteRange => "/etcdserverpb.KV/DeleteRange",
             Self::Txn => "/etcdserverpb.KV/Txn",
@@ -190,7 +195,13 @@ impl UnaryChannel {
         }
     }
 
-    /// Calls a method with a framed message.
+    /// Returns whether the channel has a connection that has not ended yet.
+    pub fn is_open(&self) -> bool {
+        let latest = self.latest.lock();
+        matches!(latest.as_ref().and_then(Shared::peek), Some(Ok(http2)) if !http2.is_over.load(Ordering::Acquire))
+    }
+
+    /// Calls a method with a framed message, unless `give_up` completes first.
     ///
     /// # Cancel safety
     /// Dropping the future cancels the call at the member.
@@ -200,15 +211,15 @@ impl UnaryChannel {
         message: Bytes,
         token: &UsedToken,
         secret: &ClientSecret,
-        attempt_timeout: Duration,
+        give_up: impl Future<Output = ()>,
     ) -> Result<Result<R, Status>, TimedOut> {
         let mut was_sent = false;
-        let response = tokio::time::timeout(
-            attempt_timeout,
-            self.await_response(method, message, token, secret, &mut was_sent),
-        )
-        .await;
-        response.map_err(|_| TimedOut { was_sent })
+        tokio::select! {
+            biased;
+            response = self.await_response(method, message, token, secret, &mut was_sent) => return Ok(response),
+            () = give_up => {}
+        }
+        Err(TimedOut { was_sent })
     }
 
     /// Sends the request, and waits for its response. Sets `was_sent` once the request is handed to `h2`, so that the
@@ -267,6 +278,9 @@ impl UnaryChannel {
 
         *request.headers_mut() = self.headers.clone();
         secret.add_to(request.headers_mut());
+        if method == Method::Probe {
+            request.headers_mut().insert(PROBE_HEADER, HeaderValue::from_static("true"));
+        }
         if let Some(token) = token
             && let Ok(value) = HeaderValue::from_bytes(token.as_encoded_bytes())
         {
@@ -305,9 +319,9 @@ impl UnaryChannel {
         // Connect on a separate task, because the call that triggered the connection may be cancelled.
         let task = self.runtime.spawn(async move {
             let socket = dialing.await?;
-            let (requests, connection) = h2::client::Builder::new()
+            let (mut requests, mut connection) = h2::client::Builder::new()
                 .enable_push(false)
-                .initial_max_send_streams(CALLS_AT_FIRST)
+                .initial_max_send_streams(0)
                 .initial_window_size(WINDOW_BYTES)
                 .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
                 .max_concurrent_reset_streams(GIVEN_UP_MAX)
@@ -315,6 +329,10 @@ impl UnaryChannel {
                 .max_local_error_reset_streams(None)
                 .handshake(socket)
                 .await?;
+            let settings =
+                tokio::time::timeout(SETTINGS_TIMEOUT, until_settings(&mut requests, &mut connection));
+            settings.await.map_err(|_| "no HTTP/2 greeting in time")??;
+
             let http2 = Arc::new(Http2Connection::new(requests));
             tokio::spawn(keep(connection, Arc::downgrade(&http2)));
             Ok(http2)
@@ -326,6 +344,26 @@ impl UnaryChannel {
         };
         outcome.boxed().shared()
     }
+}
+
+/// Runs a new connection until the member accepts calls.
+///
+/// The kernel also accepts connections for a paused member. A write that waits here is certainly not applied, so it can
+/// go to another member.
+async fn until_settings(
+    requests: &mut SendRequest<Bytes>,
+    connection: &mut Connection<Box<dyn Socket>, Bytes>,
+) -> Result<(), BoxError> {
+    poll_fn(|cx| {
+        let has_ended = connection.poll_unpin(cx)?.is_ready();
+        // This reports a close or a GOAWAY at once, while the connection may still wait to flush.
+        ready!(requests.poll_ready(cx))?;
+        if has_ended {
+            return Poll::Ready(Err(ClosedEarly.into()));
+        }
+        if requests.current_max_send_streams() > 0 { Poll::Ready(Ok(())) } else { Poll::Pending }
+    })
+    .await
 }
 
 /// Returns the function that opens connections with this connector.

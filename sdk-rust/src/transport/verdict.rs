@@ -1,25 +1,104 @@
-//! The client's verdict on each member, from the results of its calls and streams.
+//! The client's one verdict on each member (C-2). Calls and streams report their results here, and wait here for the
+//! moment to leave a member.
 
 use std::time::Duration;
 
+use tokio::time::{Instant, sleep, timeout_at};
 use tonic::Status;
 
 use super::connections::Connections;
-use super::pool::Failure;
+use super::pool::{Failure, Pool, Verdict};
 use super::status;
 use crate::error::{Error, ErrorKind};
 
 pub(super) const NO_RESPONSE: &str = "no response from the member in time";
+/// Time without a response after which a request has its member checked.
+const LATE_AFTER: Duration = Duration::from_millis(250);
+/// Interval of further checks, while a member that serves other requests is slow with one.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Connections {
-    /// Records that a member has responded, even with an error.
-    pub fn succeeded(&self, index: usize) {
-        self.pool.lock().succeeded(index);
+    /// Records a response that a member can give without a quorum, such as an error.
+    pub fn responded(&self, index: usize) {
+        if self.pool.lock().responded(index) {
+            self.pool_changed.notify_waiters();
+        }
     }
 
-    /// Returns whether the member is suspected of being down, in which case it is tried last.
-    pub fn is_suspect(&self, index: usize) -> bool {
-        self.pool.lock().is_suspect(index)
+    /// Records a response that only a member in touch with a quorum can give.
+    pub fn served(&self, index: usize) {
+        if self.pool.lock().served(index) {
+            self.pool_changed.notify_waiters();
+        }
+        self.outage_log.served();
+    }
+
+    /// Checks a member in the background, if there is another one to use instead.
+    pub fn doubt(&self, index: usize) {
+        if self.member_count() > 1 {
+            self.begin_check(index, false);
+        }
+    }
+
+    /// Checks a member that another one has reported as silent.
+    pub fn reported(&self, index: usize) {
+        self.begin_check(index, true);
+    }
+
+    fn begin_check(&self, index: usize, is_reported: bool) {
+        let Some(check) = self.pool.lock().begin_check(index, is_reported) else { return };
+        // This ends the check that a report has replaced.
+        self.pool_changed.notify_waiters();
+        self.handle.spawn(super::probe::run(self.this.clone(), check));
+    }
+
+    /// Waits until the member has at least this verdict, and a better member is left.
+    pub async fn until_judged(&self, index: usize, verdict: Verdict) {
+        self.until_pool(|pool| pool.should_leave(index, verdict)).await;
+    }
+
+    /// Like [`Self::until_judged`], for a request that has just been sent, and for at most `timeout`. Has the member
+    /// checked while the response is late. A prompt response costs only one timer.
+    pub async fn until_given_up(&self, index: usize, verdict: Verdict, timeout: Duration) {
+        let until = Instant::now() + timeout;
+        sleep(timeout.min(LATE_AFTER)).await;
+
+        let judged = async {
+            while Instant::now() < until {
+                self.doubt(index);
+                if timeout_at(until.min(Instant::now() + RECHECK_INTERVAL), self.until_judged(index, verdict))
+                    .await
+                    .is_ok()
+                {
+                    return;
+                }
+            }
+        };
+        Box::pin(judged).await;
+    }
+
+    /// Awaits the response to a request that can be repeated. Returns `None` after `timeout`, or if the member is late.
+    pub async fn unless_late<T>(
+        &self,
+        index: usize,
+        timeout: Duration,
+        response: impl Future<Output = T>,
+    ) -> Option<T> {
+        tokio::select! {
+            biased;
+            response = response => Some(response),
+            () = self.until_given_up(index, Verdict::Late, timeout) => None,
+        }
+    }
+
+    pub(super) async fn until_pool(&self, condition: impl Fn(&Pool) -> bool) {
+        loop {
+            let changed = self.pool_changed.notified();
+            if condition(&self.pool.lock()) {
+                return;
+            }
+            changed.await;
+        }
     }
 
     /// Records that the connection to a member failed.
@@ -28,8 +107,8 @@ impl Connections {
     }
 
     /// Records that a member did not answer in time.
-    pub fn silent(&self, index: usize) {
-        self.record_failure(index, Failure::Silent);
+    pub fn timed_out(&self, index: usize) {
+        self.record_failure(index, Failure::TimedOut);
     }
 
     /// Reports to the outage log that a member has not served a request, after the time `waited`.
@@ -49,13 +128,13 @@ impl Connections {
     }
 
     /// Records that a member has not responded on a stream for the time `waited`.
-    pub fn silent_for(&self, index: usize, waited: Duration) {
-        self.silent(index);
+    pub fn timed_out_after(&self, index: usize, waited: Duration) {
+        self.timed_out(index);
         let cause = Error::new(ErrorKind::DeadlineExceeded, NO_RESPONSE).at(&self.link(index).name);
         self.log_unserved(index, waited, &cause);
     }
 
-    /// Counts a failure of a member, and starts to probe it if it has become a suspect. With DNS endpoints, also
+    /// Counts a failure of a member, and checks it if it has become a suspect. With DNS endpoints, also
     /// triggers a lookup, and falls back to the members from DNS if all others fail.
     fn record_failure(&self, index: usize, failure: Failure) {
         let mut pool = self.pool.lock();
@@ -65,7 +144,7 @@ impl Connections {
         drop(pool);
 
         if is_new_suspect {
-            self.handle.spawn(super::probe::follow(self.this.clone(), index));
+            self.begin_check(index, false);
         }
 
         if self.has_names() {

@@ -31,6 +31,11 @@ impl Bookmark {
         }
     }
 
+    /// Returns whether the stream has had a bookmark, which means that the store is no etcd.
+    pub fn is_known(&self) -> bool {
+        self.0.is_some()
+    }
+
     /// Adds the bookmark to the request that opens a stream.
     pub fn attach<T>(&self, request: &mut Request<T>) {
         let value = match &self.0 {

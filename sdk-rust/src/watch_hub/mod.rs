@@ -2,9 +2,11 @@
 
 mod bookmark;
 mod cursor;
+mod lag;
 mod progress;
 pub(crate) mod queue;
 mod stream;
+mod witness;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};

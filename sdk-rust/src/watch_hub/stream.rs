@@ -16,23 +16,24 @@ use folkmoot_proto::etcdserverpb::watch_create_request::FilterType;
 use folkmoot_proto::etcdserverpb::watch_request::RequestUnion;
 use futures_util::future::OptionFuture;
 use tokio::sync::{mpsc, watch};
+use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::bookmark::Bookmark;
-use super::{Command, Entry, Hub, progress};
+use super::lag::{self, Lag};
+use super::{Command, Entry, Hub, progress, witness};
 use crate::backoff::Backoff;
 use crate::error::{Error, ErrorKind};
 use crate::transport::denial::describe_permission;
 use crate::transport::status::{self, Fault};
-use crate::transport::{CallOptions, Connections, Consistency, Freshness, Mark, RENEWALS_MAX, UsedToken};
+use crate::transport::{
+    CallOptions, Connections, Consistency, Freshness, Mark, RENEWALS_MAX, UsedToken, Verdict,
+};
 
-/// How long the stream can be silent before the client sends a progress request.
-const SILENCE_MAX: Duration = Duration::from_secs(30);
-/// Interval of the progress requests that keep quiet watches ahead of compactions. It is shorter than [`SILENCE_MAX`],
-/// so that an idle stream sends no requests of both kinds.
+/// Interval of the progress requests that keep quiet watches ahead of compactions.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(25);
-/// Timeout for the response to a progress request.
-const PROGRESS_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time that a connected member has to open the stream.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval at which a refused watch causes a new login, which interrupts the other watches of its stream.
 const LOGIN_INTERVAL: Duration = Duration::from_secs(30);
 
@@ -48,9 +49,6 @@ struct Watch {
     wire_id: Option<i64>,
     /// Whether the watch waits until its consumer drains the queue.
     is_paused: bool,
-    /// Whether this watch has received an event on the current stream. Until it has, the member might ignore progress
-    /// requests.
-    has_event: bool,
     /// Number of token renewals since a member last accepted this watch.
     renewals: u32,
     /// Newest revision that this watch has received, or 0. The store has certainly reached it.
@@ -115,8 +113,7 @@ struct Stream {
     avoid: Option<usize>,
     /// Index of the member that the stream is connected to.
     member: usize,
-    /// Whether the member has answered a progress request since the last watch was added.
-    has_responded: bool,
+    lag: Lag,
     /// The result of [`progress::is_ordered`] for this connection, once it has arrived.
     is_progress_ordered: Option<bool>,
 }
@@ -147,7 +144,7 @@ pub(crate) async fn run(
         renewed_at: Instant::now(),
         avoid: None,
         member: 0,
-        has_responded: false,
+        lag: Lag::default(),
         is_progress_ordered: None,
     };
     // The client may have been closed before this task started.
@@ -225,8 +222,10 @@ impl Stream {
         self.bookmark.attach(&mut request);
 
         let opening = async move { client.watch(request).await };
-        let deadline = tokio::time::sleep(connections.options.connect_timeout + PROGRESS_TIMEOUT);
-        tokio::pin!(opening, deadline);
+        let start = Instant::now();
+        let timeout = connections.options.connect_timeout + OPEN_TIMEOUT;
+        let given_up = connections.until_given_up(index, Verdict::Late, timeout);
+        tokio::pin!(opening, given_up);
         // Wait for the call to open, and keep handling commands meanwhile.
         let responses = loop {
             tokio::select! {
@@ -234,9 +233,9 @@ impl Stream {
                     Ok(response) => break response.into_inner(),
                     Err(status) => return self.broken(index, status).await,
                 },
-                () = &mut deadline => {
+                () = &mut given_up => {
                     // The failure counts against the member for the whole client, not only for this stream.
-                    connections.silent_for(index, PROGRESS_TIMEOUT);
+                    connections.timed_out_after(index, start.elapsed());
                     self.avoid = Some(index);
                     return "no response from the member";
                 }
@@ -261,9 +260,12 @@ impl Stream {
     ) -> &'static str {
         let connections = self.connections.clone();
         let index = self.member;
-        let silence = tokio::time::sleep(SILENCE_MAX);
-        tokio::pin!(silence);
-        let mut is_progress_requested = false;
+        let found_silent = connections.until_judged(index, Verdict::Silent);
+        let lag_due = tokio::time::sleep(lag::INTERVAL);
+        tokio::pin!(found_silent, lag_due);
+        self.lag = Lag::default();
+        // Its one task ends with this connection.
+        let mut witness = JoinSet::new();
 
         // The check waits, so that it adds no request to a failover or to a short watch.
         let order_check = async {
@@ -279,11 +281,21 @@ impl Stream {
             tokio::select! {
                 message = responses.message() => match message {
                     Ok(Some(response)) => {
-                        connections.succeeded(index);
-                        connections.outage_log.served();
-                        is_progress_requested = false;
-                        silence.as_mut().reset(Instant::now() + SILENCE_MAX);
-                        match self.on_response(response, mark) {
+                        // A member without a quorum still confirms watches, but it has no new events.
+                        if response.events.is_empty() {
+                            connections.responded(index);
+                            connections.outage_log.served();
+                        } else {
+                            connections.served(index);
+                        }
+                        let member_id = response.header.map_or(0, |header| header.member_id);
+                        let next = self.on_response(response, mark);
+                        if witness.is_empty() && self.bookmark.is_known() {
+                            witness.spawn(witness::follow(connections.clone(), index, member_id));
+                        } else if witness.is_empty() {
+                            witness.spawn(witness::poll(connections.clone(), index));
+                        }
+                        match next {
                             // A member at its limit of watches responds too, and must not be retried at once.
                             Next::GoOn if self.unanswered.is_empty() => self.backoff.reset(),
                             Next::GoOn => {}
@@ -314,22 +326,13 @@ impl Stream {
                     self.send(RequestUnion::ProgressRequest(pb::WatchProgressRequest {}));
                     progress_due.as_mut().reset(Instant::now() + PROGRESS_INTERVAL);
                 }
-                () = &mut silence => {
-                    // After a silence, request progress as a sign of life. The timer fires again if no response
-                    // arrives.
-                    if !is_progress_requested {
-                        is_progress_requested = true;
-                        self.send(RequestUnion::ProgressRequest(pb::WatchProgressRequest {}));
-                        silence.as_mut().reset(Instant::now() + PROGRESS_TIMEOUT);
-                    } else if self.must_respond() {
-                        connections.silent(index);
-                        self.avoid = Some(index);
-                        return "no response to a progress request";
-                    } else {
-                        // A healthy member may ignore this progress request. Pings detect a dead connection.
-                        is_progress_requested = false;
-                        silence.as_mut().reset(Instant::now() + SILENCE_MAX);
-                    }
+                () = &mut found_silent => {
+                    self.avoid = Some(index);
+                    return "member is silent";
+                }
+                () = &mut lag_due => {
+                    self.check_lag();
+                    lag_due.as_mut().reset(Instant::now() + lag::INTERVAL);
                 }
                 command = self.commands.recv() => self.handle_command_or_end(command),
                 Ok(()) = self.epochs.changed() => self.reset(),
@@ -341,12 +344,23 @@ impl Stream {
         }
     }
 
-    /// Returns whether a healthy member is sure to answer a progress request. A member answers only once every watch on
-    /// the stream has started and caught up. Old etcd versions also require every watch to have had an event.
-    fn must_respond(&self) -> bool {
-        let mut sent = self.watches.values().filter(|watch| watch.wire_id.is_some()).peekable();
-        // A stream without watches gets no response.
-        sent.peek().is_some() && (self.has_responded || sent.all(|watch| watch.has_event))
+    /// Asks for the member's progress if it may lack a revision that the client has seen.
+    fn check_lag(&mut self) {
+        // A healthy member ignores progress requests while a watch catches up, so only a check can decide.
+        if self.lag.is_open() || !self.unanswered.is_empty() {
+            self.connections.doubt(self.member);
+        }
+        if self.lag.tick(self.connections.seen.revision()) {
+            self.send(RequestUnion::ProgressRequest(pb::WatchProgressRequest {}));
+        }
+    }
+
+    /// Tells the consumers of the confirmed watches whether their member is up to date.
+    fn report_lag(&self) {
+        let is_confirmed = |watch: &&Watch| watch.wire_id.is_some() && watch.confirmed_at.is_some();
+        for watch in self.watches.values().filter(is_confirmed) {
+            watch.entry.queue.push_connected(!self.lag.is_behind());
+        }
     }
 
     /// Handles the failure of the stream at the member `index`: renews the token, marks the member, or ends all
@@ -454,11 +468,7 @@ impl Stream {
         self.next_wire_id += 1;
         watch.wire_id = Some(wire_id);
         watch.confirmed_at = None;
-        // The member may ignore progress requests until this watch has caught up, so reset the evidence that it
-        // answers them: `has_event` and `has_responded`.
-        watch.has_event = false;
         watch.mark_at_create = Some(self.connections.seen.mark_at(watch.reached));
-        self.has_responded = false;
 
         let spec = &watch.entry.spec;
         let mut request = pb::WatchCreateRequest {
@@ -506,7 +516,6 @@ impl Stream {
                     entry,
                     wire_id: None,
                     is_paused: false,
-                    has_event: false,
                     renewals: 0,
                     reached: 0,
                     mark_at_create: None,
@@ -611,6 +620,12 @@ impl Stream {
         }
         self.bookmark.update(&response, mark);
 
+        // A negative id marks the response to a progress request, or a rejection.
+        let is_progress = response.watch_id < 0 && !response.canceled;
+        if self.lag.responded(response.header.map_or(0, |header| header.revision), is_progress) {
+            self.report_lag();
+        }
+
         // A rejection also has the flag `created`, so this check comes first.
         if response.canceled {
             return self.on_canceled(response);
@@ -619,8 +634,7 @@ impl Stream {
             self.on_created(&response);
             return Next::GoOn;
         }
-        // A negative id marks the response to a progress request.
-        if response.watch_id < 0 {
+        if is_progress {
             self.on_stream_progress(response.header.unwrap_or_default());
             return Next::GoOn;
         }
@@ -631,7 +645,6 @@ impl Stream {
 
     /// Handles the response to a progress request, which stands for all watches of the stream.
     fn on_stream_progress(&mut self, header: pb::ResponseHeader) {
-        self.has_responded = true;
         if self.is_progress_ordered != Some(true) {
             return;
         }
@@ -648,12 +661,13 @@ impl Stream {
     /// Handles the confirmation of a watch. If the member is behind this client, checks whether the store was restored.
     fn on_created(&mut self, response: &pb::WatchResponse) {
         self.unanswered.retain(|wire_id| *wire_id != response.watch_id);
+        let is_behind = self.lag.is_behind();
         let Some(watch) = self.watch_of(response.watch_id) else { return };
 
         // The token was accepted, so allow the full number of renewals again when it expires.
         watch.renewals = 0;
         watch.entry.spec.acceptance.record();
-        watch.entry.queue.push_connected(true);
+        watch.entry.queue.push_connected(!is_behind);
         if let Some(refusal) = watch.refusal.take() {
             let duration = Duration::from_secs(refusal.since.elapsed().as_secs());
             // A warning too, so that no filter shows the start without the end.
@@ -694,7 +708,6 @@ impl Stream {
             return;
         }
 
-        watch.has_event = true;
         for batch in watch.entry.cursor.on_events(response.events, response.fragment) {
             let revision = batch.revision;
             let is_queued = watch.entry.queue.push(batch, header);

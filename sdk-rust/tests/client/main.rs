@@ -18,5 +18,6 @@ mod registry;
 mod releases;
 mod rolling_restarts;
 mod session;
+mod silent_members;
 mod tls;
 mod watch;

@@ -118,7 +118,13 @@ fn is_over(channel: &UnaryChannel) -> bool {
 /// Sends a put to a member that echoes the request back.
 async fn echo_put(channel: &UnaryChannel, request: &PutRequest) -> Result<PutRequest, Status> {
     let secret = ClientSecret::new(1);
-    let call = channel.call(Method::Put, framed(request), &None, &secret, Duration::from_secs(60));
+    let call = channel.call(
+        Method::Put,
+        framed(request),
+        &None,
+        &secret,
+        tokio::time::sleep(Duration::from_secs(60)),
+    );
     call.await.expect("the call ends")
 }
 
@@ -410,6 +416,8 @@ async fn a_dropped_call_resets_its_stream() {
 #[tokio::test]
 async fn the_connection_to_an_unresponsive_member_is_closed() {
     let channel = behind(|mut socket| async move {
+        let empty_settings = b"\0\0\0\x04\0\0\0\0\0";
+        tokio::io::AsyncWriteExt::write_all(&mut socket, empty_settings).await.unwrap();
         let _ = socket.read_to_end(&mut Vec::new()).await;
     })
     .await;
@@ -464,7 +472,13 @@ async fn a_timed_out_call_reports_whether_it_was_sent() {
     echo_put(&channel, &request).await.unwrap();
     let secret = ClientSecret::new(1);
     let call = |ms| {
-        channel.call::<PutRequest>(Method::Put, framed(&request), &None, &secret, Duration::from_millis(ms))
+        channel.call::<PutRequest>(
+            Method::Put,
+            framed(&request),
+            &None,
+            &secret,
+            tokio::time::sleep(Duration::from_millis(ms)),
+        )
     };
     // The third call times out while the first two still hold both permits, so it is never sent.
     let mut open = Box::pin(join_all([call(1000), call(1000)]));
@@ -472,6 +486,19 @@ async fn a_timed_out_call_reports_whether_it_was_sent() {
     let third = call(100).await;
     let was_sent = open.await.into_iter().chain([third]).map(|response| response.unwrap_err().was_sent);
     assert_eq!(was_sent.collect::<Vec<_>>(), [true, true, false]);
+}
+
+#[tokio::test]
+async fn a_call_to_a_member_that_has_never_responded_is_not_sent() {
+    let paused = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let channel = channel(paused.local_addr().unwrap().port());
+    let give_up = tokio::time::sleep(Duration::from_millis(200));
+
+    let secret = ClientSecret::new(1);
+    let response =
+        channel.call::<PutRequest>(Method::Put, framed(&request("")), &None, &secret, give_up).await;
+
+    assert_eq!(response.unwrap_err(), TimedOut { was_sent: false });
 }
 
 #[tokio::test]

@@ -187,6 +187,10 @@ impl Cluster {
         self.members[index].kill();
     }
 
+    pub fn pause(&mut self, index: usize) {
+        self.members[index].process.pause();
+    }
+
     pub fn restart(&mut self, index: usize) {
         self.members[index].launch();
     }
