@@ -41,6 +41,7 @@ type call struct {
 	// isLocal is set if a member without a leader may respond.
 	isLocal bool
 	isLogin bool
+	isProbe bool
 	// bytesMax limits the response; 0 means half a view. The error names key.
 	bytesMax int
 	key      []byte
@@ -138,7 +139,8 @@ func (a *attempts) pause(ctx context.Context) {
 	_ = Sleep(ctx, min(a.backoff.Next(), left))
 }
 
-// timeout returns the time for one attempt. A silent member must not use up the time of the others.
+// timeout returns the time for one attempt. A member with one dead connection passes its checks, and must not use up
+// the time of the others.
 func (a *attempts) timeout() time.Duration {
 	left := time.Until(a.deadline)
 	if a.safety == once || len(a.store.pool.all()) == 1 {
@@ -160,7 +162,7 @@ func (a *attempts) try(ctx context.Context, request, response any) (isFinal bool
 	sent := time.Now()
 	limited, cancel := context.WithTimeout(ctx, a.timeout())
 	defer cancel()
-	failed := s.send(limited, m, a.call, used, request, response)
+	failed := a.send(limited, m, used, request, response)
 
 	if failed != nil && failed.fault.isUnavailability() {
 		// The member has the deadline too, and its error can arrive before the local timer fires.
@@ -180,13 +182,34 @@ func (a *attempts) try(ctx context.Context, request, response any) (isFinal bool
 		return a.refusals >= len(s.pool.all()), failed.err
 	}
 
-	if !a.isLocal {
+	switch {
+	case a.isLocal:
+	case failed == nil && (a.safety != readOnly || a.consistency == linearizable):
 		s.served(m)
+	default:
+		s.responded(m)
+		s.outages.served()
 	}
 	if failed != nil {
 		return a.rejected(ctx, failed, used)
 	}
 	return a.responded(response, before)
+}
+
+// send makes one attempt, and gives it up once the client has a bad enough verdict on its member.
+func (a *attempts) send(ctx context.Context, m *member, used *token, request, response any) *failure {
+	least := late
+	if a.safety == once {
+		least = silent
+	}
+	ctx, cancel := a.store.whileTrusted(ctx, m, least)
+	defer cancel()
+
+	failed := a.store.send(ctx, m, a.call, used, request, response)
+	if failed != nil && failed.status == codes.Canceled && context.Cause(ctx) == errLeft {
+		return leftMember(m, failed.fault)
+	}
+	return failed
 }
 
 func (a *attempts) responded(response any, before mark) (isFinal bool, err *Error) {
@@ -220,7 +243,7 @@ func (a *attempts) unavailable(m *member, failed *failure, sent time.Time, isCut
 	}
 
 	if time.Since(sent) >= min(attemptMin, a.store.RequestTimeout()/2) {
-		a.store.silent(m, sent)
+		a.store.timedOut(m, sent)
 	} else if a.last != nil && !isFinal {
 		return false, a.last
 	}
@@ -258,6 +281,9 @@ const secretHeader = "folkmoot-client-secret"
 func (s *Store) outgoing(ctx context.Context, c call, used *token) context.Context {
 	headers := propagation.MapCarrier{secretHeader: s.secret}
 	propagation.TraceContext{}.Inject(ctx, headers)
+	if c.isProbe {
+		headers[probeHeader] = "true"
+	}
 	if !c.isLocal {
 		// A member without a leader then rejects the request at once, and certainly does not apply it (C-6).
 		headers[rpctypes.MetadataRequireLeaderKey] = rpctypes.MetadataHasLeader

@@ -22,6 +22,7 @@ import (
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 	"google.golang.org/grpc/test/bufconn"
+	"google.golang.org/protobuf/types/known/wrapperspb"
 )
 
 // fakeCluster is a store in virtual time. It has the one key "k", which each revision has put.
@@ -31,6 +32,8 @@ type fakeCluster struct {
 	t       *testing.T
 	members []*fakeMember
 
+	// reports makes the members act as Folkmoot's, whose witnesses send these ids.
+	reports   chan uint64
 	revision  atomic.Int64
 	natResets atomic.Int64
 	// password enables authentication. It is also the token.
@@ -71,6 +74,9 @@ type fakeMember struct {
 	delay        atomic.Int64
 	isLeaderless atomic.Bool
 	puts         atomic.Int64
+	// lag is the number of revisions that its watches lack.
+	lag          atomic.Int64
+	watches      atomic.Int64
 	clockErrorMs atomic.Int64
 }
 
@@ -200,13 +206,31 @@ func (m *fakeMember) LeaseRevoke(ctx context.Context, _ *pb.LeaseRevokeRequest) 
 	return &pb.LeaseRevokeResponse{}, nil
 }
 
-// tellTime answers the call Versions. The member has none of Folkmoot's other calls.
+func (m *fakeMember) id() uint64 { return uint64(slices.Index(m.cluster.members, m)) }
+
+func (m *fakeMember) witness(st grpc.ServerStream) error {
+	_ = st.SendHeader(nil)
+	for {
+		select {
+		case id := <-m.cluster.reports:
+			_ = st.SendMsg(wrapperspb.UInt64(id))
+		case <-st.Context().Done():
+			return nil
+		}
+	}
+}
+
+// tellTime answers the call Versions, and passes on that of a witness. The member has none of Folkmoot's other calls.
 func (m *fakeMember) tellTime(_ any, st grpc.ServerStream) error {
-	if method, _ := grpc.MethodFromServerStream(st); method != "/folkmootpb.History/Versions" {
+	method, _ := grpc.MethodFromServerStream(st)
+	if method == witnessMethod {
+		return m.witness(st)
+	}
+	if method != "/folkmootpb.History/Versions" {
 		return status.Error(codes.Unimplemented, "unknown service")
 	}
 	header := m.header()
-	header.MemberId = uint64(slices.Index(m.cluster.members, m))
+	header.MemberId = m.id()
 	// Count has the field number and the type of now_ms.
 	return st.SendMsg(&pb.RangeResponse{Header: header, Count: time.Now().UnixMilli() + m.clockErrorMs.Load()})
 }
@@ -237,9 +261,14 @@ func (m *fakeMember) LeaseKeepAlive(st pb.Lease_LeaseKeepAliveServer) error {
 
 // Watch delivers the history up to the creation of a watch.
 func (m *fakeMember) Watch(st pb.Watch_WatchServer) error {
+	m.watches.Add(1)
+	defer m.watches.Add(-1)
 	return serveStream(m, st, func(request *pb.WatchRequest) any {
+		header := m.header()
+		header.MemberId = m.id()
 		if request.GetProgressRequest() != nil {
-			return &pb.WatchResponse{Header: m.header(), WatchId: -1}
+			header.Revision -= m.lag.Load()
+			return &pb.WatchResponse{Header: header, WatchId: -1}
 		}
 		create := request.GetCreateRequest()
 		if create == nil {
@@ -247,7 +276,11 @@ func (m *fakeMember) Watch(st pb.Watch_WatchServer) error {
 		}
 
 		m.cluster.watchedFrom.Store(create.StartRevision)
-		_ = st.Send(&pb.WatchResponse{Header: m.header(), WatchId: create.WatchId, Created: true})
+		created := &pb.WatchResponse{Header: header, WatchId: create.WatchId, Created: true}
+		if m.cluster.reports != nil {
+			created.CancelReason = "bookmark"
+		}
+		_ = st.Send(created)
 		response := &pb.WatchResponse{Header: m.header(), WatchId: create.WatchId}
 		for revision := create.StartRevision; revision <= response.Header.Revision; revision++ {
 			response.Events = append(response.Events, &mvccpb.Event{Kv: &KeyValue{Key: create.Key, ModRevision: revision}})

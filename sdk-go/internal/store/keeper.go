@@ -257,7 +257,7 @@ func (g *leaseGroup) sendDue(ctx context.Context) {
 			// This may log, and a slow log handler must not delay a deadline.
 			m := g.stream.member
 			sent := lease.unanswered[0].time
-			g.store.Go(func(context.Context) { g.store.silent(m, sent) })
+			g.store.Go(func(context.Context) { g.store.timedOut(m, sent) })
 			g.disconnect()
 			return
 		}
@@ -281,6 +281,7 @@ func (g *leaseGroup) sendDue(ctx context.Context) {
 
 // fallBack also renews a lease at another member. A grace leaves no time to try them in turn.
 func (g *leaseGroup) fallBack(ctx context.Context, lease *keptLease) {
+	g.store.doubt(g.stream.member)
 	sent := lease.unanswered[0].time
 	next, _ := g.store.pool.pick(g.stream.member)
 	for _, m := range g.store.pool.all() {

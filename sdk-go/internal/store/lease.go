@@ -59,7 +59,7 @@ func (s *Store) Renew(ctx context.Context, lease clientv3.LeaseID, ttl time.Dura
 		attempt, cancel := context.WithTimeout(ctx, interval)
 		remaining, isAnswered := s.keepAliveOnce(attempt, m, lease)
 		if attempt.Err() == context.DeadlineExceeded {
-			s.silent(m, sent)
+			s.timedOut(m, sent)
 		}
 		cancel()
 

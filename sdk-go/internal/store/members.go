@@ -1,24 +1,23 @@
 package store
 
 import (
-	"context"
 	"math/rand/v2"
 	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
-
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
 // member is one member of the store, as this client reaches it.
 type member struct {
 	target
-	// isSuspect makes the member a last resort until it responds (C-2).
-	isSuspect atomic.Bool
-	isProbed  atomic.Bool
 	isRemoved atomic.Bool
+
+	// The pool's mutex guards these fields.
+	verdict      verdict
+	check        *check
+	lastResponse time.Time
 
 	mu   sync.Mutex
 	link *link
@@ -34,6 +33,8 @@ type pool struct {
 	members   []*member
 	turn      int
 	lookupErr error
+	// changed is closed at the next change of a verdict. It is nil while nobody waits.
+	changed chan struct{}
 }
 
 func (p *pool) all() []*member {
@@ -63,10 +64,12 @@ func (p *pool) replace(targets []target, lookupErr error) {
 	for _, old := range p.members {
 		if !slices.Contains(members, old) {
 			old.isRemoved.Store(true)
+			old.endCheck()
 			old.retireLink()
 		}
 	}
 	p.members = members
+	p.announce()
 	p.lookupErr = lookupErr
 	// Clients with the same list must not all start at the same member.
 	p.turn = rand.N(max(len(members), 1))
@@ -78,7 +81,9 @@ func (p *pool) pick(avoid *member) (*member, *Error) {
 	defer p.mu.Unlock()
 
 	preferences := []func(*member) bool{
-		func(m *member) bool { return m != avoid && !m.isSuspect.Load() },
+		func(m *member) bool { return m != avoid && m.verdict == serving },
+		func(m *member) bool { return m != avoid && m.verdict == suspect },
+		func(m *member) bool { return m.verdict == serving },
 		func(m *member) bool { return m != avoid },
 		func(*member) bool { return true },
 	}
@@ -97,48 +102,4 @@ func (p *pool) pick(avoid *member) (*member, *Error) {
 		err.Message += ": " + p.lookupErr.Error()
 	}
 	return nil, err
-}
-
-// served records a response that needed a leader.
-func (s *Store) served(m *member) {
-	m.isSuspect.Store(false)
-	s.outages.served()
-}
-
-// unserved records that a member has failed a request or stream.
-func (s *Store) unserved(m *member, sent time.Time, cause *Error) {
-	// A close ends all streams, which says nothing about the store.
-	if s.ctx.Err() != nil {
-		return
-	}
-	members := s.pool.all()
-	s.outages.failed(m, members, sent, cause)
-	notify(s.pool.lookupDue)
-
-	m.isSuspect.Store(true)
-	if len(members) > 1 && !m.isProbed.Swap(true) {
-		s.Go(func(ctx context.Context) { s.probeSuspect(ctx, m) })
-	}
-}
-
-// silent records that a member has not responded in time. The connection may be dead, so later calls get another one.
-func (s *Store) silent(m *member, sent time.Time) {
-	m.retireLink()
-	s.unserved(m, sent, noResponse(m))
-}
-
-// probeSuspect returns a member to the rotation when it responds, so that no call of the application has to try it.
-func (s *Store) probeSuspect(ctx context.Context, m *member) {
-	defer m.isProbed.Store(false)
-	backoff := Backoff{First: time.Second}
-	for backoff.Wait(ctx) == nil && m.isSuspect.Load() && !m.isRemoved.Load() {
-		limited, cancel := context.WithTimeout(ctx, connectTimeout)
-		request := call{method: pb.Maintenance_Status_FullMethodName}
-		failed := s.send(limited, m, request, s.login.token.Load(), &pb.StatusRequest{}, &pb.StatusResponse{})
-		cancel()
-
-		if failed == nil || !failed.fault.isUnavailability() {
-			m.isSuspect.Store(false)
-		}
-	}
 }

@@ -5,6 +5,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/metadata"
 )
@@ -51,11 +52,21 @@ func openStream[Response any](ctx context.Context, s *Store, m *member, kind str
 		responses: make(chan *Response),
 		ended:     make(chan *failure, 1),
 	}
-	st.ctx, st.close = context.WithCancel(ctx)
+	ctx, cancel := context.WithCancelCause(ctx)
+	st.ctx = ctx
+	st.close = func() { cancel(nil) }
+	s.Go(func(context.Context) {
+		if s.pool.untilJudged(ctx, m, silent) {
+			cancel(errLeft)
+		}
+	})
 
 	s.Go(func(storeCtx context.Context) {
 		failed := st.run(s, kind)
 		switch {
+		case context.Cause(st.ctx) == errLeft:
+			// The link says goodbye, so no grace begins (S-14).
+			failed = leftMember(m, busy)
 		case st.ctx.Err() != nil:
 		case failed.fault.isUnavailability(), failed.fault == badCertificate:
 			s.unserved(m, time.Now(), failed.err)
@@ -106,7 +117,13 @@ func (st *stream[Response]) run(s *Store, kind streamKind) *failure {
 		if err := opened.RecvMsg(response); err != nil {
 			return classify(err, true, st.member.name)
 		}
-		s.served(st.member)
+		// A member without a quorum still confirms watches, but it has no new events.
+		if watched, ok := any(response).(*pb.WatchResponse); ok && len(watched.Events) == 0 {
+			s.responded(st.member)
+			s.outages.served()
+		} else {
+			s.served(st.member)
+		}
 		select {
 		case st.responses <- response:
 		case <-st.ctx.Done():

@@ -16,25 +16,25 @@ import (
 
 func TestC1_C2_ASilentMemberFailsOneWriteAndReturnsWhenItResponds(t *testing.T) {
 	withCluster(t, 3, Options{}, func(t *testing.T, c *fakeCluster) {
-		silent := c.members[0]
-		silent.delay.Store(forever)
+		paused := c.members[0]
+		paused.delay.Store(forever)
 		for range 30 {
 			if err := c.put(); err != nil {
-				equal(t, fails(t, err, DeadlineExceeded).MaybeApplied, true)
+				equal(t, fails(t, err, Ambiguous).MaybeApplied, true)
 			}
 			time.Sleep(time.Second)
 		}
-		equal(t, silent.puts.Swap(0), 1)
+		equal(t, paused.puts.Swap(0), 1)
 		equal(t, c.members[1].puts.Load()+c.members[2].puts.Load(), 29)
 		equal(t, c.LostResponses(), 1)
 
-		silent.delay.Store(0)
+		paused.delay.Store(0)
 		time.Sleep(time.Minute)
 		for range 30 {
 			equal(t, c.put(), nil)
 		}
-		equal(t, silent.puts.Load(), 10)
-		equal(t, c.warnings(), "[]")
+		equal(t, paused.puts.Load(), 10)
+		equal(t, c.warnings(), `["member does not respond, using other members first" "member responds again"]`)
 	})
 }
 

@@ -25,7 +25,7 @@ type ViewEventKind int
 // The kinds of events.
 const (
 	Changed ViewEventKind = iota + 1 // Keys have changed.
-	Stale                            // The connection was lost, so the view may be outdated.
+	Stale                            // The connection was lost, or its member lags, so the view may be outdated.
 	Fresh                            // The connection is back.
 	Reset                            // The store was replaced or restored. The difference follows.
 )
@@ -305,7 +305,6 @@ func (v *View) watchEnded(err error) error {
 }
 
 func (v *View) apply(batch Batch) error {
-	v.reportConnection(true)
 	revisionBefore := v.table.revision
 	applied, err := v.table.apply(batch)
 	if err != nil {

@@ -15,7 +15,7 @@ import (
 
 const (
 	streamWatchesMax = 200
-	// progressInterval keeps quiet watches ahead of compactions (W-6), and finds a silent member (W-7).
+	// progressInterval keeps quiet watches ahead of compactions (W-6).
 	progressInterval = 25 * time.Second
 	// loginInterval is the interval at which a refused watch causes a new login, which interrupts the other watches.
 	loginInterval = 30 * time.Second
@@ -64,6 +64,12 @@ type watchStream struct {
 	unconfirmed  []int64
 	silentSince  time.Time
 	hasConfirmed bool
+	hasWitness   bool
+	lag          lag
+	// lateDue fires shortly after a create request, and lagDue at each lagInterval.
+	lateDue, lagDue <-chan time.Time
+	// isOrdered is set once the member's progress is known never to overtake an event.
+	isOrdered atomic.Bool
 }
 
 type servedWatch struct {
@@ -219,8 +225,9 @@ func (g *watchGroup) connect(ctx context.Context) {
 	kind := streamKind{method: pb.Watch_Watch_FullMethodName, bytesMax: max(g.store.ViewBytesMax(), viewBytesDefault)}
 	kind.headers = g.bookmark.header()
 	opened := openStream[pb.WatchResponse](ctx, g.store, m, kind)
-	g.watchStream = &watchStream{stream: opened, byID: map[int64]*servedWatch{}}
-	g.store.Go(func(context.Context) { g.store.requestProgress(opened) })
+	started := &watchStream{stream: opened, byID: map[int64]*servedWatch{}, lagDue: time.After(lagInterval)}
+	g.watchStream = started
+	g.store.Go(func(context.Context) { g.store.followProgress(started) })
 }
 
 func (g *watchGroup) disconnect() {
@@ -251,14 +258,47 @@ func (g *watchGroup) serve() {
 			g.onEnd(failed)
 		case <-g.timer():
 			if len(g.watches) > 0 {
-				g.store.silent(g.member, g.silentSince)
+				g.store.timedOut(g.member, g.silentSince)
 			}
 			g.disconnect()
+		case <-g.lateDue:
+			if len(g.unconfirmed) > 0 {
+				g.store.doubt(g.member)
+			}
+		case <-g.lagDue:
+			g.checkLag()
 		case <-g.wake:
 			return
 		case <-g.epoch.Done():
 			return
 		}
+	}
+}
+
+// checkLag asks for the member's progress if it may lack a revision that the client has seen.
+func (g *watchGroup) checkLag() {
+	g.lagDue = time.After(lagInterval)
+	// A healthy member ignores progress requests while a watch catches up, so only a check can decide.
+	if g.lag.isOpen() {
+		g.store.doubt(g.member)
+	}
+	if g.lag.tick(g.store.mark().revision) {
+		g.requestProgress()
+	}
+}
+
+func (st *watchStream) requestProgress() {
+	st.send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_ProgressRequest{ProgressRequest: &pb.WatchProgressRequest{}}})
+}
+
+// watchMember starts what tells a quiet stream that its member hangs. Only Folkmoot sends bookmarks.
+func (g *watchGroup) watchMember(memberID uint64) {
+	g.hasWitness = true
+	st := g.stream
+	if g.bookmark == "" {
+		g.store.Go(func(context.Context) { g.store.pollMember(st.ctx, st.member) })
+	} else {
+		g.store.Go(func(context.Context) { g.store.followWitness(st.ctx, st.member, memberID) })
 	}
 }
 
@@ -271,6 +311,7 @@ func (g *watchGroup) create(watch *servedWatch) {
 
 	if len(g.unconfirmed) == 0 {
 		g.silentSince = time.Now()
+		g.lateDue = time.After(lateAfter)
 	}
 	g.unconfirmed = append(g.unconfirmed, watch.id)
 
@@ -334,6 +375,16 @@ func (g *watchGroup) onResponse(response *pb.WatchResponse) {
 		return
 	}
 	g.bookmark.update(response)
+	if !g.hasWitness {
+		g.watchMember(response.Header.GetMemberId())
+	}
+	if g.lag.responded(response.Header.GetRevision(), response.WatchId < 0 && !response.Canceled) {
+		for _, watch := range g.byID {
+			if watch.confirmedAt != 0 {
+				watch.reportConnection(!g.lag.isBehind)
+			}
+		}
+	}
 
 	id := response.WatchId
 	if response.Created && id < 0 && len(g.unconfirmed) > 0 {
@@ -363,7 +414,7 @@ func (g *watchGroup) onResponse(response *pb.WatchResponse) {
 func (g *watchGroup) onProgress(revision int64) {
 	for _, watch := range g.byID {
 		// On etcd, a confirmation can overtake this response. Only a newer revision proves that it covers the watch.
-		if watch.confirmedAt != 0 && revision > watch.confirmedAt {
+		if g.isOrdered.Load() && watch.confirmedAt != 0 && revision > watch.confirmedAt {
 			watch.advance(revision)
 		}
 	}
@@ -373,7 +424,7 @@ func (g *watchGroup) onConfirmed(watch *servedWatch, revision int64) {
 	watch.confirmedAt = revision
 	watch.renewals = 0
 	watch.acceptance.Record()
-	watch.reportConnection(true)
+	watch.reportConnection(!g.lag.isBehind)
 	if !watch.refusedSince.IsZero() {
 		// A warning too, so that no filter shows the start without the end.
 		duration := time.Since(watch.refusedSince).Truncate(time.Second)
@@ -479,10 +530,10 @@ func (g *watchGroup) logInAgain(watch *servedWatch, attemptsMax int, rejection e
 	}
 }
 
-// requestProgress advances the quiet watches of a stream, and ends the stream if its member is silent.
+// followProgress advances the quiet watches of a stream, and ends the stream if its connection is dead.
 //
 // A healthy etcd ignores some progress requests, so a status call on the same connection is the sign of life.
-func (s *Store) requestProgress(st *stream[pb.WatchResponse]) {
+func (s *Store) followProgress(st *watchStream) {
 	for Sleep(st.ctx, progressInterval) == nil {
 		channel := st.link.Load()
 		if channel == nil {
@@ -496,9 +547,10 @@ func (s *Store) requestProgress(st *stream[pb.WatchResponse]) {
 
 		switch {
 		case err == nil && hasOrderedProgress(status.Version):
-			st.send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_ProgressRequest{ProgressRequest: &pb.WatchProgressRequest{}}})
+			st.isOrdered.Store(true)
+			st.requestProgress()
 		case err != nil && time.Since(sent) >= watchTimeout:
-			s.silent(st.member, sent)
+			s.timedOut(st.member, sent)
 			st.close()
 		case err != nil && s.options.User != "" && isTokenText(err.Error()):
 			// The token of an idle client expires. The next round repeats a failed login.
