@@ -136,6 +136,13 @@ stalls() {
     --stalls "$STALLS" --jobs "$JOBS" "$@"
 }
 
+silent_member() {
+  local language adapters=()
+  for language in rust python node go; do adapters+=(--adapter "$language=$(actor $language)"); done
+  PATH=$PATH:/usr/sbin with_binary with_node unshare --mount --net python3 testing/faults/silent_member.py \
+    "${adapters[@]}" --etcd-client "$GO_BIN/etcd-actor" --start "$START" --rounds "$ROUNDS" "$@"
+}
+
 soak() {
   PYTHONPATH=$TARGET/soak/sdks:$TARGET/soak/packages with_node "$SDK_PYTHON" testing/soak/run.py \
     --folkmoot "$FOLKMOOT" --node-sdk "$TARGET/soak/sdks/node_modules/folkmoot" "$@"

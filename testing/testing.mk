@@ -28,7 +28,7 @@ mutant-programs: setup console
 		--target-dir $(TARGET)/mutants --bin folkmoot-sim --bin folkmoot
 
 go-tools: setup-go
-	$(WITHOUT_CGO) go build -C testing/compat -o $(GO_BIN)/ ./recipes ./certificates
+	$(WITHOUT_CGO) go build -C testing/compat -o $(GO_BIN)/ ./recipes ./certificates ./etcd-actor
 	$(WITHOUT_CGO) go build -C testing/faults/attacks -o $(GO_BIN)/attacks .
 
 robustness-checker: setup-go
