@@ -110,6 +110,7 @@ nav:
       - Finding and repairing corruption: concepts/scrub.md
       - Comparison with etcd, Consul and others: concepts/comparison.md
       - How it's tested: concepts/how-it-is-tested.md
+      - When a member fails: concepts/member-failures.md
       - Vault, Patroni and APISIX under faults: concepts/programs-under-faults.md
   - Reference:
       - Glossary: reference/glossary.md
