@@ -53,6 +53,10 @@ impl Acceptance {
         self.0.store(true, Ordering::Relaxed);
     }
 
+    pub(crate) fn is_recorded(&self) -> bool {
+        self.0.load(Ordering::Relaxed)
+    }
+
     /// Returns whether the work tries again after `error`: a loss, an outage, or a refusal after its acceptance.
     pub fn outlasts(&self, error: &Error) -> bool {
         // Only accepted work has anything to lose.
@@ -60,7 +64,7 @@ impl Acceptance {
             self.record();
             return true;
         }
-        is_outage(error) || (error.is_refusal() && self.0.load(Ordering::Relaxed))
+        is_outage(error) || (error.is_refusal() && self.is_recorded())
     }
 }
 

@@ -36,6 +36,8 @@ type fakeCluster struct {
 	reports   chan uint64
 	revision  atomic.Int64
 	natResets atomic.Int64
+	// outdatedLogins is the number of tokens whose watches are denied, as etcd 3.4 does after a token has ended.
+	outdatedLogins atomic.Int64
 	// password enables authentication. It is also the token.
 	password    atomic.Pointer[string]
 	logins      atomic.Int64
@@ -273,6 +275,11 @@ func (m *fakeMember) Watch(st pb.Watch_WatchServer) error {
 		create := request.GetCreateRequest()
 		if create == nil {
 			return nil
+		}
+
+		if m.cluster.logins.Load() <= m.cluster.outdatedLogins.Load() && m.cluster.password.Load() != nil {
+			const reason = "etcdserver: permission denied"
+			return &pb.WatchResponse{Header: header, WatchId: -1, Created: true, Canceled: true, CancelReason: reason}
 		}
 
 		m.cluster.watchedFrom.Store(create.StartRevision)

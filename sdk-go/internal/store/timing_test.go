@@ -138,6 +138,25 @@ func TestC7_AnExpiringTokenIsLoggedOncePerLogin(t *testing.T) {
 	}
 }
 
+func TestC7_AWatchOnEtcdOutlastsSeveralOutdatedTokensInARow(t *testing.T) {
+	options := Options{User: "app", Password: func(context.Context) (string, error) { return "secret", nil }}
+	for count := range int64(renewalsMax) {
+		withCluster(t, 1, options, func(t *testing.T, c *fakeCluster) {
+			c.password.Store(new("secret"))
+			view := must(c.OpenView(t.Context(), Key("k"), nil))
+			time.Sleep(time.Second)
+
+			c.outdatedLogins.Store(c.logins.Load() + count)
+			c.members[0].stop()
+			c.members[0].start()
+			start := time.Now()
+			for must(view.Next(t.Context())).Kind != Fresh {
+			}
+			equal(t, time.Since(start) < loginInterval/2, true)
+		})
+	}
+}
+
 func TestC17_ARefusedPasswordIsAnOutageOnlyAfterALogin(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "password")
 	equal(t, os.WriteFile(path, []byte("first"), 0o600), nil)

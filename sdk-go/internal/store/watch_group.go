@@ -489,9 +489,14 @@ func (g *watchGroup) onCancelled(watch *servedWatch, response *pb.WatchResponse)
 		rejection.Code = AuthFailed
 		g.logInAgain(watch, renewalsMax, rejection)
 	case strings.Contains(reason, "permission denied"):
-		// Old versions of etcd report an outdated token as a denial.
+		// Old versions of etcd report an outdated token as a denial. If the watch has worked until now, the new token
+		// may just as well have been invalidated in turn.
+		attemptsMax := 1
+		if watch.acceptance.isRecorded && watch.refusedSince.IsZero() && g.bookmark == "" {
+			attemptsMax = renewalsMax
+		}
 		rejection.Code = PermissionDenied
-		g.logInAgain(watch, 1, g.store.namePermissions(rejection, permission{"read", watch.keys}))
+		g.logInAgain(watch, attemptsMax, g.store.namePermissions(rejection, permission{"read", watch.keys}))
 	default:
 		g.retries.Failed(g.store.Logger(), watch.keys.Key, "member cancelled a watch", rejection)
 		g.disconnect()

@@ -57,6 +57,8 @@ pub struct Model {
     pub compact_revision: i64,
     /// Whether new watches are cancelled, as at the limit of a member.
     pub refuses_watches: bool,
+    /// Watches are denied until this many logins have passed, as etcd 3.4 does after a token has ended.
+    pub outdated_logins: u32,
     /// The members that tell their time, in turn. Without any, the store tells none, like etcd.
     pub member_clocks: Vec<MemberClock>,
     pub events_sent: usize,

@@ -57,12 +57,14 @@ pub(super) fn check_login(token: &str) -> Result<(), Status> {
 /// Answers a login or a refused request. Returns `None` for a request that may go on.
 pub(super) fn intercept(method: &str, token: &str, request: &[u8]) -> Option<Result<Bytes, Status>> {
     if method == "Authenticate" {
+        with(|model| model.outdated_logins = model.outdated_logins.saturating_sub(1));
         return Some(log_in(pb::AuthenticateRequest::decode(request).unwrap().password));
     }
     if let Err(status) = check_login(token) {
         return Some(Err(status));
     }
-    if fault() != Some(Fault::MissingRole) {
+    let is_outdated = method == "Watch" && with(|model| model.outdated_logins > 0);
+    if fault() != Some(Fault::MissingRole) && !is_outdated {
         return None;
     }
 

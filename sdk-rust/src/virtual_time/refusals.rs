@@ -50,6 +50,22 @@ fn c_7_each_call_that_waits_for_a_login_gets_the_members_reason() {
 }
 
 #[test]
+fn c_7_a_watch_on_etcd_outlasts_several_outdated_tokens_in_a_row() {
+    for count in 1..=crate::transport::RENEWALS_MAX {
+        run_as_user(async |client| {
+            let mut watcher = client.watch("k").open().await.unwrap();
+            sleep(SECOND).await;
+
+            store::with(|store| store.outdated_logins = count);
+            outage(Fault::Crash, SECOND / 10).await;
+            client.put("k", "").await.unwrap();
+
+            timeout(MINUTE / 3, watcher.next()).await.expect("no wait for the next login").unwrap().unwrap();
+        });
+    }
+}
+
+#[test]
 fn c_17_a_first_attempt_and_a_single_call_fail_at_once() {
     run_as_user(async |client| {
         tokio::spawn(outage(Fault::MissingRole, MINUTE));

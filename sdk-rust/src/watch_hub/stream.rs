@@ -782,8 +782,11 @@ impl Stream {
 
         let denied = reason.contains("permission denied");
         if status::is_token_text(&reason) || denied {
-            // Old etcd versions report an outdated token as a denial, so a denial gets one renewal too.
-            let renewals_max = if denied { 1 } else { RENEWALS_MAX };
+            // Old etcd versions report an outdated token as a denial, so a denial gets one renewal too. If the watch
+            // has worked until now, the new token may just as well have been invalidated in turn.
+            let has_worked = watch.entry.spec.acceptance.is_recorded() && watch.refusal.is_none();
+            let may_be_outdated = !denied || (has_worked && !self.bookmark.is_known());
+            let renewals_max = if may_be_outdated { RENEWALS_MAX } else { 1 };
             if watch.renewals < renewals_max && self.connections.options.credentials.is_some() {
                 // One login serves all watches of the stream.
                 let renewals = watch.renewals + 1;
