@@ -20,6 +20,8 @@ const (
 	grace = 250 * time.Millisecond
 	// silentAfter is the time from late to silent, so that one slow sync fails no write and moves no stream.
 	silentAfter = time.Second
+	// A member must take slowerFactor times as long as the other one. Under load, their times differ severalfold by chance.
+	slowerFactor = 6
 	// probeTimeout covers an election.
 	probeTimeout  = 5 * time.Second
 	probePauseMax = 10 * time.Second
@@ -30,14 +32,18 @@ const (
 
 // check probes a member until it serves a request, and compares it with another member meanwhile (C-2).
 //
-// Each step towards a worse verdict needs another response from another member. If the whole cluster is slow, the
-// checked member responds first, and nobody moves.
+// Each step towards a worse verdict needs another response from another member, and takes longer if that one is slow
+// too. So in a slow cluster the checked member responds first, and nobody moves.
 type check struct {
 	store  *Store
 	member *member
 	// isReported is set if another member has already found this one silent for over a second.
 	isReported bool
 	cancel     context.CancelFunc
+
+	// started is the start of this round, and slowest the longest time that another member has taken in it.
+	started time.Time
+	slowest time.Duration
 }
 
 // endCheck ends the member's check, if it has one. The caller holds the pool's mutex.
@@ -72,14 +78,17 @@ func (c *check) run(ctx context.Context) {
 	backoff := Backoff{First: time.Second, Max: probePauseMax}
 	for {
 		var probes sync.WaitGroup
-		probe := func() { c.store.probe(ctx, c.member) }
-		probes.Go(probe)
+		probes.Go(func() { c.store.probe(ctx, c.member) })
+		c.started = time.Now()
+		c.slowest = 0
 
+		// The first response may have waited for an election, so its time says nothing.
 		headStart := headStartMin + rand.N(headStartMax-headStartMin)
-		if c.store.pool.verdictOn(c.member) != silent && c.doesAnotherServe(ctx, headStart) {
-			// The first probe may have failed during an outage that has just ended.
-			probes.Go(probe)
-			c.judge(ctx)
+		if c.store.pool.verdictOn(c.member) != silent && Sleep(ctx, headStart) == nil && c.doesAnotherServe(ctx) {
+			judging, stop := context.WithCancel(ctx)
+			probes.Go(func() { c.keepProbing(judging) })
+			c.judge(judging)
+			stop()
 		}
 
 		probes.Wait()
@@ -89,14 +98,40 @@ func (c *check) run(ctx context.Context) {
 	}
 }
 
+// keepProbing replaces the first probe, which may have failed during an outage that has just ended.
+func (c *check) keepProbing(ctx context.Context) {
+	for {
+		if c.store.probe(ctx, c.member) || Sleep(ctx, time.Second) != nil {
+			return
+		}
+	}
+}
+
+// isOutpaced waits for at least the pause, until the member has been silent for far longer than the others take. It
+// returns false if none of them responds.
+func (c *check) isOutpaced(ctx context.Context, pause time.Duration) bool {
+	for pause > 0 {
+		if Sleep(ctx, pause) != nil {
+			return false
+		}
+		sent := time.Now()
+		if !c.doesAnotherServe(ctx) {
+			return false
+		}
+		c.slowest = max(c.slowest, time.Since(sent))
+		pause = slowerFactor*c.slowest - time.Since(c.started)
+	}
+	return true
+}
+
 // judge worsens the verdict step by step, for as long as another member responds.
 func (c *check) judge(ctx context.Context) {
-	if !c.doesAnotherServe(ctx, grace) {
+	if !c.isOutpaced(ctx, grace) {
 		return
 	}
 	if !c.isReported {
 		c.pronounce(late)
-		if !c.doesAnotherServe(ctx, silentAfter) {
+		if !c.isOutpaced(ctx, silentAfter) {
 			return
 		}
 	}
@@ -118,12 +153,8 @@ func (c *check) pronounce(finding verdict) bool {
 	return isNews
 }
 
-// doesAnotherServe waits for the pause. It then probes the other members, each a moment after the previous one, until
-// one serves.
-func (c *check) doesAnotherServe(ctx context.Context, pause time.Duration) bool {
-	if Sleep(ctx, pause) != nil {
-		return false
-	}
+// doesAnotherServe probes the other members, each a moment after the previous one, until one serves.
+func (c *check) doesAnotherServe(ctx context.Context) bool {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 

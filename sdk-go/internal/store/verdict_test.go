@@ -35,6 +35,7 @@ func TestC2_NeitherASlowClusterNorOneSlowSyncFailsAWriteOrMovesAStream(t *testin
 	for _, delays := range [][]time.Duration{
 		{1200 * time.Millisecond, 0, 0}, {400 * time.Millisecond, 0, 0},
 		{4 * time.Second, 4 * time.Second, 4 * time.Second}, {4 * time.Second, 2 * time.Second, 3 * time.Second},
+		{3500 * time.Millisecond, 600 * time.Millisecond, 600 * time.Millisecond},
 	} {
 		withCluster(t, 3, Options{}, func(t *testing.T, c *fakeCluster) {
 			watched := c.idleWatcher()
@@ -76,6 +77,19 @@ func TestW7_AnIdleWatchMovesOnlyIfAProbeConfirmsTheReport(t *testing.T) {
 		time.Sleep(600 * time.Millisecond)
 		equal(t, c.watchedMember() != watched, true)
 	})
+}
+
+func TestW7_FiveMembersGiveAWatchTwoDistinctWitnesses(t *testing.T) {
+	for size := 2; size <= 7; size++ {
+		withCluster(t, size, Options{}, func(t *testing.T, c *fakeCluster) {
+			for _, m := range slices.Repeat(c.pool.all(), 20) {
+				first := c.pool.pickWitness(m, 0)
+				second := c.pool.pickWitness(m, 1)
+				equal(t, first != nil && first != m && second != m && second != first, true)
+				equal(t, second != nil, size >= 5)
+			}
+		})
+	}
 }
 
 func TestW7_AnIdleWatchPollsAMemberOfEtcd(t *testing.T) {

@@ -297,8 +297,10 @@ func (g *watchGroup) watchMember(memberID uint64) {
 	st := g.stream
 	if g.bookmark == "" {
 		g.store.Go(func(context.Context) { g.store.pollMember(st.ctx, st.member) })
-	} else {
-		g.store.Go(func(context.Context) { g.store.followWitness(st.ctx, st.member, memberID) })
+		return
+	}
+	for half := range 2 {
+		g.store.Go(func(context.Context) { g.store.followWitness(st.ctx, st.member, memberID, half) })
 	}
 }
 

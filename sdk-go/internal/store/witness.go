@@ -24,11 +24,11 @@ const (
 //
 // A stream that only receives can't tell a hung member from an idle store. The other members can, so the client keeps a
 // call open at one of them, which costs no traffic.
-func (s *Store) followWitness(ctx context.Context, m *member, memberID uint64) {
+func (s *Store) followWitness(ctx context.Context, m *member, memberID uint64, half int) {
 	backoff := Backoff{First: witnessDelay, Max: witnessPauseMax}
 	for pause := witnessDelay; Sleep(ctx, pause) == nil; pause = backoff.Next() {
 		// DNS may add a member later.
-		witness := s.pool.pickOther(m)
+		witness := s.pool.pickWitness(m, half)
 		if witness == nil {
 			continue
 		}
@@ -85,11 +85,23 @@ func (s *Store) pollMember(ctx context.Context, m *member) {
 	}
 }
 
-// pickOther returns a random member other than m, and no suspect unless all are. It leaves the round robin as it is.
-func (p *pool) pickOther(m *member) *member {
+// pickWitness returns a random witness for m, and no suspect unless all are. It leaves the round robin as it is.
+//
+// Five members survive two failures, so they need two witnesses. Each half then picks among half of the others.
+func (p *pool) pickWitness(m *member, half int) *member {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	others := slices.DeleteFunc(slices.Clone(p.members), func(other *member) bool { return other == m })
+	witnessCount := 1
+	if len(p.members) >= 5 {
+		witnessCount = 2
+	}
+
+	var others []*member
+	for position, other := range slices.DeleteFunc(slices.Clone(p.members), func(other *member) bool { return other == m }) {
+		if position%witnessCount == half {
+			others = append(others, other)
+		}
+	}
 	if len(others) == 0 {
 		return nil
 	}

@@ -146,11 +146,16 @@ impl Connections {
         (index, self.link(index))
     }
 
-    /// Returns a random member other than `index`, and no suspect unless all are. Leaves the round robin as it is.
-    pub fn pick_other(&self, index: usize) -> Option<usize> {
+    /// Returns a random witness for the member `index`, and no suspect unless all are. Leaves the round robin as it is.
+    ///
+    /// Five members survive two failures, so they need two witnesses. Each `half` then picks among half of the others.
+    pub fn pick_witness(&self, index: usize, half: usize) -> Option<usize> {
         let pool = self.pool.lock();
-        let others = pool.in_use().into_iter().filter(|other| *other != index);
-        others.min_by_key(|other| (pool.verdict(*other), rand::random::<u32>()))
+        let witness_count = if pool.len() >= 5 { 2 } else { 1 };
+        let others = pool.in_use().into_iter().filter(|other| *other != index).enumerate();
+        let candidates =
+            others.filter(|(position, _)| position % witness_count == half).map(|(_, other)| other);
+        candidates.min_by_key(|other| (pool.verdict(*other), rand::random::<u32>()))
     }
 
     /// Returns the number of members in use, including suspects.

@@ -1,7 +1,7 @@
 //! The check of a member: probes it until it serves a request, and compares it with another member meanwhile (C-2).
 //!
-//! Each step towards a worse verdict needs another response from another member. If the whole cluster is slow, the
-//! checked member responds first, and nobody moves.
+//! Each step towards a worse verdict needs another response from another member, and takes longer if that one is
+//! slow too. So in a slow cluster the checked member responds first, and nobody moves.
 
 use std::sync::Weak;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use folkmoot_proto::etcdserverpb as pb;
 use folkmoot_proto::etcdserverpb::kv_client::KvClient;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{StreamExt as _, future};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::connections::Connections;
 use super::pool::{Check, Verdict};
@@ -26,6 +26,8 @@ const HEAD_START_MS: std::ops::Range<u64> = 50..200;
 const GRACE: Duration = Duration::from_millis(250);
 /// Time from `Late` to `Silent`, so that one slow sync fails no write and moves no stream.
 const SILENT_AFTER: Duration = Duration::from_secs(1);
+/// A member must take this many times as long as the other one. Under load, their times differ severalfold by chance.
+const SLOWER_FACTOR: u32 = 6;
 /// Timeout of a probe. It covers an election.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Bounds of the pauses between the rounds of a check.
@@ -70,42 +72,67 @@ async fn judge(connections: &Connections, check: Check, was_logged: &mut bool) {
     if connections.pool.lock().verdict(check.index) == Verdict::Silent {
         return;
     }
+    let mut comparison = Comparison { connections, check, started: Instant::now(), slowest: Duration::ZERO };
     sleep(Duration::from_millis(rand::random_range(HEAD_START_MS))).await;
+    // This response may have waited for an election, so its time says nothing.
     if !connections.does_another_serve(check.index).await {
         return;
     }
 
     // The first probe may have failed during an outage that has just ended.
-    let mut probe = std::pin::pin!(future::maybe_done(connections.probe(check.index)));
+    let mut error = Error::new(ErrorKind::DeadlineExceeded, NO_RESPONSE);
+    let probes = async {
+        while let Err(failure) = connections.probe(check.index).await {
+            error = failure;
+            sleep(PAUSE_FIRST).await;
+        }
+    };
     let steps = async {
-        let first = if check.is_reported { Verdict::Silent } else { Verdict::Late };
-        connections.judge_after(GRACE, check, first).await
-            && (check.is_reported || connections.judge_after(SILENT_AFTER, check, Verdict::Silent).await)
+        if check.is_reported {
+            return comparison.step(GRACE, Verdict::Silent).await;
+        }
+        comparison.step(GRACE, Verdict::Late).await && comparison.step(SILENT_AFTER, Verdict::Silent).await
     };
     let is_silent = tokio::select! {
         is_silent = steps => is_silent,
-        never = async { probe.as_mut().await; future::pending().await } => never,
+        () = probes => false,
     };
 
     if is_silent && !std::mem::replace(was_logged, true) {
-        let failure = probe.take_output().and_then(Result::err);
-        let error = failure.unwrap_or_else(|| Error::new(ErrorKind::DeadlineExceeded, NO_RESPONSE));
         let url = connections.link(check.index).name.clone();
         tracing::warn!(%url, error = error.as_field(), "member does not respond, using other members first");
     }
 }
 
-impl Connections {
-    /// Gives the checked member this verdict, if another member responds after the pause. Returns whether one did.
-    async fn judge_after(&self, pause: Duration, check: Check, verdict: Verdict) -> bool {
-        sleep(pause).await;
-        let does_another_serve = self.does_another_serve(check.index).await;
-        if does_another_serve && self.pool.lock().judge(check, verdict) {
-            self.pool_changed.notify_waiters();
-        }
-        does_another_serve
-    }
+/// Compares the silence of the checked member with the response times of the others.
+struct Comparison<'a> {
+    connections: &'a Connections,
+    check: Check,
+    started: Instant,
+    slowest: Duration,
+}
 
+impl Comparison<'_> {
+    /// Gives the checked member this verdict after at least `pause`. Returns false if no other member responds.
+    async fn step(&mut self, mut pause: Duration, verdict: Verdict) -> bool {
+        while !pause.is_zero() {
+            sleep(pause).await;
+            let sent = Instant::now();
+            if !self.connections.does_another_serve(self.check.index).await {
+                return false;
+            }
+            self.slowest = self.slowest.max(sent.elapsed());
+            pause = (SLOWER_FACTOR * self.slowest).saturating_sub(self.started.elapsed());
+        }
+
+        if self.connections.pool.lock().judge(self.check, verdict) {
+            self.connections.pool_changed.notify_waiters();
+        }
+        true
+    }
+}
+
+impl Connections {
     /// Probes the other members, each a moment after the previous one, until one serves.
     async fn does_another_serve(&self, index: usize) -> bool {
         let references = self.pool.lock().references(index);

@@ -22,13 +22,18 @@ const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Has the member `index`, whose id is `member_id`, checked whenever another member reports it. Never returns.
 pub(super) async fn follow(connections: Arc<Connections>, index: usize, member_id: u64) {
-    let mut backoff = Backoff::new(DELAY, PAUSE_MAX);
     sleep(DELAY).await;
+    let follow_half = |half| follow_half(&connections, index, member_id, half);
+    tokio::join!(follow_half(0), follow_half(1));
+}
+
+async fn follow_half(connections: &Connections, index: usize, member_id: u64, half: usize) {
+    let mut backoff = Backoff::new(DELAY, PAUSE_MAX);
     loop {
         // DNS or the member list may add a member later.
-        if let Some(witness) = connections.pick_other(index) {
+        if let Some(witness) = connections.pick_witness(index, half) {
             tokio::select! {
-                result = listen(&connections, witness, index, member_id, &mut backoff) => {
+                result = listen(connections, witness, index, member_id, &mut backoff) => {
                     tracing::debug!(?result, "the call to a witness ended");
                 }
                 () = connections.until_judged(witness, Verdict::Silent) => {}
