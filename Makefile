@@ -62,7 +62,7 @@ cluster: build ### start three members on this machine (MEMBERS=5 for five)
 # testing/suites.toml defines the suites, and the runner makes the targets that they need. TIMEOUT limits each suite, in
 # seconds, and LANES is how many run at a time.
 RUNNER = $(TARGET)/runner/bin/python testing/runner
-LIST_FLAG = $(if $(filter 1,$(LIST)),--list)
+LIST_FLAG = $(if $(filter-out 0,$(LIST)),--list)
 RUN_SUITES = $(RUNNER) run $(TIMEOUT:%=--timeout %) $(LANES:%=--lanes %)
 
 # Their setup comes first, so that one message lists all that is missing.

@@ -58,6 +58,8 @@ def run_suites(suites, options):
     if options.list:
         families = {suite.family for suite in selected or suites.values()}
         return print_details(suite for suite in suites.values() if suite.family in families)
+    if not selected and options.names:
+        sys.exit(f"this suite has only variants of other tiers, LIST=1 lists them name={options.names}")
     if not selected:
         return print_list(suites)
 
@@ -128,7 +130,7 @@ def main():
     run.add_argument("--tier", type=int, choices=[1, 2], nargs="*", default=[], help="run the suites of these tiers")
     run.add_argument("--list", action="store_true", help="list their variants and variables instead")
     run.add_argument("--lanes", type=at_least(1), default=4, help="run this many suites at a time (default: 4)")
-    run.add_argument("--timeout", type=int, metavar="SECONDS", help="stop a suite after this time (default: never)")
+    run.add_argument("--timeout", type=at_least(1), metavar="SECONDS", help="stop a suite after this time (default: never)")
 
     night = commands.add_parser("nightly", help="run long suites with a fresh seed")
     night.set_defaults(action=run_nightly)

@@ -11,6 +11,7 @@ SETTINGS = re.compile(
     r"GNUMAKEFLAGS|MAKEFILES|START|RELEASE|ROCKSDB|CONSOLE|BINARY|GOFLAGS|MUTANT"
     r"|(PYTEST|PROPTEST|NEXTEST|SDK_TEST)_.*|.*FOLKMOOT.*"
 )
+BUILD_FAILURE = "an error in its build"
 
 
 def environment(all_suites):
@@ -21,14 +22,16 @@ def environment(all_suites):
     return kept | {"CI": "1"}
 
 
-def run_all(run, suites, seed, lanes, on_result=lambda suite, result: None):
+def run_all(run, suites, seed, lanes, on_start=lambda suite: None, on_result=lambda suite, result: None):
     """Builds and runs the suites. A suite's time limit grows with the number of lanes, unless it runs alone."""
     # One suite at a time, so that a broken download fails only the suites that need it.
-    failed_builds = {suite.name: run.build([suite]) for suite in suites}
+    failed_builds = {suite.name: run.build([suite], f"{suite.name}.") for suite in suites}
 
     def run_one(suite):
+        on_start(suite)
         if result := failed_builds[suite.name]:
-            result = run.results[suite.name] = result._replace(failure="an error in its build")
+            result = run.results[suite.name] = result._replace(failure=BUILD_FAILURE)
+            (run.logs / f"{suite.name}.log").write_text(f"the build failed, see {suite.name}.*build.log\n")
         else:
             seeded = dataclasses.replace(suite, variables=suite.variables | {"START": seed})
             minutes = suite.minutes if suite.alone else suite.minutes * lanes

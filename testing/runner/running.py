@@ -1,11 +1,13 @@
 """Builds what suites need, runs them side by side, and prints their output and times."""
 
 import itertools
+import os
 import subprocess
 import sys
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 import output
 from processes import Result, execute
@@ -31,7 +33,7 @@ class Run:
         self.printing = threading.Lock()
         logs.mkdir(parents=True, exist_ok=True)
 
-    def build(self, suites):
+    def build(self, suites, log_prefix=""):
         """Makes all that the suites need, so that no build replaces a file under a running test.
 
         Returns the result of the build that failed, or None.
@@ -41,7 +43,7 @@ class Run:
             if not needs:
                 continue
 
-            result = self.make(needs, is_release, self.logs / f"{name.replace(' ', '-')}.log")
+            result = self.make(needs, is_release, self.logs / f"{log_prefix}{name.replace(' ', '-')}.log")
             if result.failure:
                 return result
 
@@ -99,7 +101,7 @@ class Run:
         priority = ["nice", "-n", "19"] if is_idle else []
         command = [*priority, "bash", "-eu", "-o", "pipefail", "-c", script, suite.name, *arguments]
 
-        path = self.logs / f"{suite.name}.log"
+        path = Path(os.devnull) if is_live else self.logs / f"{suite.name}.log"
         self.running.append(suite.name)
         with path.open("w") as log:
             result = execute(command, environment, None if is_live else log, timeout)

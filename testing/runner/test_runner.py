@@ -3,6 +3,7 @@
 import os
 import re
 import runpy
+import shlex
 import shutil
 import signal
 import subprocess
@@ -232,7 +233,41 @@ class InRepository(unittest.TestCase):
 
         result = self.release()
         self.assertEqual((result.returncode, self.runs()), (0, ["first", "second", "second"]))
-        self.assertNotIn("attempt", result.stdout)
+        self.assertRegex(result.stdout, "second .* passed after an interruption")
+        self.assertEqual(len(list(self.root.glob("target/release-tests/second.*-[12].log"))), 2)
+
+    def test_a_commit_keeps_its_failed_seed_after_a_later_one_has_passed(self):
+        self.release_set(rare="test $START != 7 -o -e fixed")
+        self.release("--seed", "7")
+        (self.root / "fixed").touch()
+        self.call("git", "add", "fixed")
+        self.commit_all()
+        self.assertEqual(self.release().returncode, 0)
+
+        self.call("git", "checkout", "HEAD^")
+
+        self.assertRegex(self.release().stdout, "(?s)with seed 7:.*NOT READY")
+
+    def test_a_second_release_run_is_refused(self):
+        self.release_set(nested=f"! {shlex.join(RUNNER)} release 2> target/refusal")
+
+        self.assertEqual(self.release().returncode, 0)
+        self.assertIn("already running", (self.root / "target/refusal").read_text())
+
+    def test_a_failed_build_keeps_its_log_and_does_not_blame_the_seed(self):
+        self.release_set(first="true")
+        with self.definitions.open("a") as file:
+            print("needs = ['broken']", file=file)
+        self.release_set(second="true")
+
+        self.assertIn("FAILED with an error in its build", self.release("--seed", "7").stdout)
+        self.assertIn("broken] Error 1", (self.root / "target/release-tests/first.build.log").read_text())
+        self.assertIn("with seed 8:", self.release("--seed", "8").stdout)
+
+    def test_an_edit_that_was_undone_cannot_be_released(self):
+        self.release_set(edits="echo >> Makefile; git checkout Makefile")
+
+        self.assertIn("FAILED with a change of the working tree", self.release().stdout)
 
     def test_a_changed_tree_cannot_be_released(self):
         self.release_set(edits="echo >> Makefile")
