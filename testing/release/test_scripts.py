@@ -129,13 +129,14 @@ def test_a_tag_passes_only_with_its_version_in_all_packages_and_without_a_notice
         ({}, ""),
         ({"total_count": 0}, "CI has not passed"),
         ({"protection_rules": [{"type": "wait_timer"}]}, "required reviewer"),
-        ({"deployment_branch_policy": None}, "any branch"),
+        ({"branch_policies": []}, "other refs"),
+        ({"branch_policies": [{"name": "v*", "type": "branch"}]}, "other refs"),
         ({"enabled": False}, "SECURITY.md"),
     ],
 )
 def test_a_tag_needs_a_passed_ci_a_reviewer_and_private_reports(tmp_path, change, error):
     response = {"total_count": 1, "protection_rules": [{"type": "required_reviewers"}], "enabled": True}
-    response |= {"deployment_branch_policy": {"custom_branch_policies": True}} | change
+    response |= {"branch_policies": [{"name": "v*", "type": "tag"}]} | change
     (tmp_path / "gh").write_text(f"#!/bin/sh\necho '{json.dumps(response)}'\n")
     (tmp_path / "gh").chmod(0o755)
 

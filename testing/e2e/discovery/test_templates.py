@@ -193,7 +193,7 @@ def test_links_stay_and_an_unwritable_folder_is_no_obstacle(stage):
     assert render(stage, "both", file="hard") == real.read_text()
 
 
-@pytest.mark.skipif(os.getuid() != 0, reason="only root can give a file away")
+@pytest.mark.skipif(os.getuid() != 0 and not os.environ.get("CI"), reason="only root can give a file away")
 def test_a_file_of_another_user_keeps_its_owner(stage):
     render(stage, "first", f"--owner={OTHER_USER}:root", "--mode=660")
     render(stage, "second")
@@ -209,7 +209,7 @@ def test_a_mounted_file_is_written_and_a_read_only_one_leaves_no_half_update(sta
 
     for name in "source", "mounted", "out":
         stage.write(name, "old and long")
-    if subprocess.run([*mounted("bind,ro"), "true"], cwd=stage.folder, check=False).returncode != 0:
+    if subprocess.run([*mounted("bind,ro"), "true"], cwd=stage.folder, check="CI" in os.environ).returncode != 0:
         pytest.skip("this user cannot mount")
 
     render(stage, "new", "t.j2:mounted", wrapper=mounted("bind"))

@@ -3,6 +3,7 @@
 import base64
 import contextlib
 import http.server
+import os
 import socket
 import threading
 
@@ -18,6 +19,8 @@ def hosts():
     try:
         socket.create_server(("::1", 0), family=socket.AF_INET6).close()
     except OSError:
+        if os.environ.get("CI"):
+            raise
         pytest.skip("needs IPv6")
     return HOST, "::1"
 
