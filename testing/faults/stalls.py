@@ -9,6 +9,7 @@ import argparse
 import json
 import random
 import sys
+import threading
 import time
 import urllib.request
 from collections import Counter, defaultdict
@@ -42,7 +43,7 @@ LOSSES = [LEASES, RECORDS, ROUTES, OVERLAPS, EXITS]
 HTTP = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
 
-def pause(victims, seconds, _random):
+def pause(victims, seconds, _random, _clients):
     for member in victims:
         member.pause()
     time.sleep(seconds)
@@ -50,16 +51,18 @@ def pause(victims, seconds, _random):
         member.resume()
 
 
-def throttle(victims, seconds, generator):
+def throttle(victims, seconds, generator, clients):
     pause_seconds = generator.uniform(*THROTTLED_PAUSE_SECONDS)
     end = time.monotonic() + seconds
     while time.monotonic() < end:
-        pause(victims, pause_seconds, generator)
+        pause(victims, pause_seconds, generator, clients)
         time.sleep(THROTTLED_RUN_SECONDS)
 
 
-def block_disk(victims, seconds, _random):
-    victims[0].site.stall_disks([member.process for member in victims], seconds)
+def block_disk(victims, seconds, _random, clients):
+    # A write that commits while the disks stall one by one is a known limit: see docs/concepts/limitations.md.
+    with clients.site.stalled_disks([member.process for member in victims], clients.writing):
+        time.sleep(seconds)
 
 
 FAULTS = [pause, throttle, block_disk]
@@ -93,12 +96,17 @@ class Clients:
         self.gateway_index = 0
         site.repeat(QUERY_PAUSE_SECONDS, self.follow_routes)
         # Without writes, nobody would notice a blocked disk.
-        site.repeat(WRITE_PAUSE_SECONDS, members[0].put, "traffic", "value")
+        self.writing = threading.Lock()
+        site.repeat(WRITE_PAUSE_SECONDS, self.write)
 
         # This client never gives up its lease, and renews it at every member.
         self.lease = members[0].call("lease/grant", TTL=TTL_SECONDS)["ID"]
         for member in members:
             site.repeat(TTL_SECONDS / 3, member.request, "/v3/lease/keepalive", json.dumps({"ID": self.lease}))
+
+    def write(self):
+        with self.writing:
+            self.members[0].put("traffic", "value")
 
     def start(self, name, *words):
         self.processes.append(self.site.spawn(*words, log=self.site.folder / f"{name}.log"))
@@ -198,7 +206,7 @@ def run_seed(seed, options):
             # The stall may begin at any point between two keepalives.
             time.sleep(generator.uniform(0, TTL_SECONDS))
 
-            fault(sorted(members, key=Member.is_leader, reverse=True)[victims], seconds, generator)
+            fault(sorted(members, key=Member.is_leader, reverse=True)[victims], seconds, generator, clients)
             clients.recover()
             losses = +Counter(clients.losses())
         except Exception:

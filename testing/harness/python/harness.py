@@ -238,12 +238,20 @@ class Site(contextlib.ExitStack):
         threading.Thread(target=loop, daemon=True).start()
 
     @contextlib.contextmanager
-    def stalled_disks(self, processes: Iterable[subprocess.Popen[str]]) -> Iterator[None]:
-        """Blocks every sync of these processes. The block begins at the first one. Requires strace."""
+    def stalled_disks(
+        self, processes: Iterable[subprocess.Popen[str]], without_writes: Any = None
+    ) -> Iterator[None]:
+        """Blocks every sync of these processes. The block begins at the first one. Requires strace.
+
+        strace attaches to one process after another. For one common start, pass a lock that all writers take.
+        """
         log = self.folder / f"strace{next(self._numbers)}.log"
         calls = "fsync,fdatasync"
         flags = ["-f", f"--trace={calls}", f"--inject={calls}:delay_enter=1000s"]
-        tracer = self.spawn("strace", *flags, *(f"--attach={process.pid}" for process in processes), log=log)
+        pids = [process.pid for process in processes]
+        with without_writes or contextlib.nullcontext():
+            tracer = self.spawn("strace", *flags, *(f"--attach={pid}" for pid in pids), log=log)
+            until(lambda: all(f"Process {pid} attached" in log.read_text() for pid in pids))
 
         until(lambda: "sync(" in log.read_text())
         try:
