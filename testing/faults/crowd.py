@@ -1,7 +1,7 @@
 """Measures what a crowd of idle clients costs a cluster, and shows that a slow cluster starts no stampede.
 
-Each client of the Python SDK has a watch and a session, as a service has. While the cluster is slow, each also reads once
-a second. The run fails if many of them then open a new connection or stream.
+Each client of the Python SDK has a watch and a session, as a service has. While the cluster is slow, each also reads
+once a second. The run fails if many of them then open a new connection or stream.
 """
 
 import argparse

@@ -1,8 +1,8 @@
 """Silences one member of three, and records what applications see *during* the fault.
 
-Each run starts a cluster and clients of each SDK, of etcd's client for Go, of the command line and of the agent. All have
-default settings and know all members. The run fails if a figure misses its goal in docs/concepts/member-failures.md, so
-it needs an idle machine. With --etcd, it only prints the figures.
+Each run starts a cluster and clients of each SDK, of etcd's client for Go, of the command line and of the agent. All
+have default settings and know all members. The run fails if a figure misses its goal in
+docs/concepts/member-failures.md, so it needs an idle machine. With --etcd, it only prints the figures.
 """
 
 import argparse
@@ -33,6 +33,7 @@ SETTLE_SECONDS = 2
 CALL_PAUSE_SECONDS = 0.1
 COMMAND_PAUSE_SECONDS = 0.5
 CHANGE_PAUSE_SECONDS = 0.5
+WRITE_TIMEOUT_SECONDS = 0.3
 # etcd's client only leaves a member that refuses its calls, so those of the first seconds may fail.
 ETCD_CLIENT_GRACE_SECONDS = 5
 TTL_SECONDS = 5
@@ -124,7 +125,9 @@ class Observer:
         busy = self.actor(language, command)
         busy.call("mutex.lock", "kept", name=f"held/{language}/lock")
         busy.call("election.campaign", "led", name=f"held/{language}/election", value="")
-        busy.call("registry.register", "instance", namespace="held", service=language, id="1", addr="h:1", ttl=TTL_SECONDS)
+        busy.call(
+            "registry.register", "instance", namespace="held", service=language, id="1", addr="h:1", ttl=TTL_SECONDS
+        )
         busy.start("client.keep_leading", name=f"working/{language}", key=f"work/{language}")
         self.holders.append(busy)
         self.call_repeatedly(language, READ, FAILED_READS, partial(busy.succeeds, "kv.get", key="plain"))
@@ -154,7 +157,8 @@ class Observer:
 
         def prints(text: str, *words: str) -> bool:
             command = [self.site.folkmoot, "--endpoints", ",".join(self.endpoints), *words]
-            return text in subprocess.run(command, env=self.site.env, capture_output=True, text=True, check=False).stdout
+            done = subprocess.run(command, env=self.site.env, capture_output=True, text=True, check=False)
+            return text in done.stdout
 
         def list_problems() -> None:
             if not prints("broken", "problems") and self.began <= time.monotonic():
@@ -220,7 +224,9 @@ class Observer:
         """Changes the watched key through a healthy member. The delay includes the wait for a new Raft leader."""
         self.changes.append(time.monotonic())
         record = json.dumps({"Addr": f"127.0.0.1:{len(self.changes) - 1}"})
-        until(lambda: self.cluster.others[0].put(WATCHED_KEY, record))
+        body = json.dumps({"key": b64(WATCHED_KEY), "value": b64(record)}).encode()
+        # etcd drops a write that it has forwarded to a lost leader, and only says so after 7 s.
+        until(lambda: HTTP.open(f"{self.cluster.others[0].url}/v3/kv/put", body, WRITE_TIMEOUT_SECONDS).read())
 
     def keys(self, *prefixes: str) -> set[tuple[str, str]]:
         """Returns keys with their create revisions, which change if a key was gone for even a moment."""
@@ -298,9 +304,11 @@ def run_once(fault: str, role: str, generator: random.Random, options: argparse.
 
         samples = {figure: list(observer.samples[figure]) for figure in TIMES + COUNTS}
         figures = {figure: combine(figure, (value for value, _ in found)) for figure, found in samples.items()}
-        print(f"{role}, {fault}:", ", ".join(f"{name} {show(name, value)}" for name, value in figures.items()), flush=True)
+        shown = ", ".join(f"{name} {show(name, value)}" for name, value in figures.items())
+        print(f"{role}, {fault}: {shown}", flush=True)
 
-        missed = {name: limit for name, limit in goals(fault, role).items() if figures[name] > limit and not options.etcd}
+        limits = {} if options.etcd else goals(fault, role)
+        missed = {name: limit for name, limit in limits.items() if figures[name] > limit}
         for name, limit in missed.items():
             culprits = sorted({source for value, source in samples[name] if value > limit})
             print(f"  missed the goal of {show(name, limit)} for {name}: {', '.join(culprits)}")
