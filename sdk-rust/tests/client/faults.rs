@@ -278,10 +278,14 @@ on_each! {
     async fn s_13_a_bound_lease_does_not_wait_for_silent_members_after_a_break(server) {
         let mut proxies = futures_util::future::join_all((0..5).map(|_| server.proxy())).await;
         let builder = Client::builder().endpoints(proxies.iter().map(Proxy::endpoint));
-        let client = builder.bind_leases(BindLeases::All).connect().await.unwrap();
-        eventually("a connection to each", async || {
-            client.get("k").await.unwrap();
-            proxies.iter().all(|proxy| proxy.connection_count() == 1).then_some(())
+        // A slow read adds the connections of a check, so the client is then replaced.
+        let client = eventually("one connection to each", async || {
+            let client = builder.clone().bind_leases(BindLeases::All).connect().await.unwrap();
+            // `connect` has opened the first one.
+            for _ in 1..proxies.len() {
+                client.get("k").await.unwrap();
+            }
+            proxies.iter().all(|proxy| proxy.connection_count() == 1).then_some(client)
         })
         .await;
         // Every timeout that follows from this TTL outlasts the test.
