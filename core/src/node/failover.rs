@@ -4,6 +4,9 @@
 //! turns, ordered by id. The turns repeat, because a candidate may have a short log, or its request may reach a voter
 //! before that voter's own evidence.
 //!
+//! Silence for more than an election timeout starts the same turns. Random timers alone would cost another timeout if the
+//! first candidate has a short log.
+//!
 //! The evidence may be false. Voters without it ignore the pre-vote, so the term changes only if a quorum has lost the
 //! leader. See `docs/decisions/0043-failover.md`.
 
@@ -11,15 +14,20 @@ use std::time::Duration;
 
 use super::Node;
 use crate::mutant::mutant;
+use crate::raft::LeaderLoss;
 use crate::types::{Instant64, MemberId, Term};
 
 /// Number of turns in a heartbeat interval. Operators scale that interval with the round-trip time.
 const TURNS_PER_TICK: u32 = 5;
+/// Ticks by which the timers of two followers can differ: each has its own tick, and its own last heartbeat.
+const SILENCE_MARGIN_TICKS: u32 = 2;
 
 /// Progress from the report that a peer is down to the start of the next term.
 #[derive(Default)]
 pub struct Failover {
     turns: Option<Turns>,
+    /// The leader that this member followed last, until it has been found silent.
+    followed: Option<(Term, MemberId)>,
     /// Whether the last drain has requeued requests for the new leader.
     requeued: bool,
 }
@@ -50,11 +58,32 @@ impl Node {
         self.forget_space(peer);
         // The others may have elected a successor already, which drops read-index requests until its first commit.
         self.reads.abort_round();
-        if !self.raft.forget_leader(peer) {
-            return;
+        if self.raft.forget_leader(peer, LeaderLoss::Down) {
+            self.start_turns(peer);
         }
+    }
+
+    /// Starts the turns if the leader of this term has been silent for longer than any voter waits for it.
+    pub(super) fn replace_silent_leader(&mut self) {
+        let term = self.raft.term();
+        if let Some(leader) = self.raft.leader() {
+            self.failover.followed = (leader != self.config.member_id).then_some((term, leader));
+        }
+
+        let limit = self.config.election_timeout() + SILENCE_MARGIN_TICKS * self.config.tick;
+        let is_silent = |(led, leader): &mut (Term, MemberId)| {
+            *led == term && !self.contacts.has_sent_within(*leader, limit, self.now)
+        };
+        if let Some((_, leader)) = self.failover.followed.take_if(is_silent) {
+            // This member's own timer may have run out already.
+            self.raft.forget_leader(leader, LeaderLoss::Silent);
+            self.start_turns(leader);
+        }
+    }
+
+    fn start_turns(&mut self, lost_leader: MemberId) {
         let turn = self.config.tick / TURNS_PER_TICK;
-        let voters = self.conf_state().voters.iter().filter(|id| **id != peer);
+        let voters = self.conf_state().voters.iter().filter(|id| **id != lost_leader);
         let round = voters.clone().map(|_| turn).sum::<Duration>().max(turn);
         let earlier: Duration = voters.filter(|id| **id < self.config.member_id).map(|_| turn).sum();
         // The first candidate leaves the others a moment to get their evidence.

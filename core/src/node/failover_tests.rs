@@ -66,6 +66,33 @@ fn one_election_suffices_with_any_short_log_and_any_delay_of_the_evidence() {
 }
 
 #[test]
+fn a_silent_leader_is_replaced_soon_after_the_election_timeout_with_any_short_log() {
+    for (count, short) in [3, 5].into_iter().flat_map(|count| (0..count - 1).map(move |short| (count, short)))
+    {
+        let (mut cluster, mut leader, _) = elected(count);
+        // Each term has other random timeouts.
+        for _ in 0..10 {
+            let term = cluster.hosts[leader].node().status().term;
+            let follower = (leader + 1 + short as usize) % cluster.hosts.len();
+            cluster.cut = vec![cluster.hosts[follower].id];
+            cluster.put(leader, "a", "1", 0);
+
+            cluster.cut = vec![cluster.hosts[leader].id];
+            cluster.pass(Duration::from_millis(1500));
+            let status = cluster.hosts[follower].node().status();
+            assert!(
+                status.term > term && status.leader.is_some(),
+                "count={count} short={short} term={term:?}"
+            );
+
+            cluster.cut.clear();
+            cluster.pass(Duration::from_secs(3));
+            leader = cluster.leader().unwrap();
+        }
+    }
+}
+
+#[test]
 fn false_evidence_of_a_minority_changes_no_term() {
     for count in [3, 5] {
         let (mut cluster, leader, followers) = elected(count);

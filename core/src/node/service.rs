@@ -123,6 +123,7 @@ impl Node {
         // After a pause, the messages of the others still wait in the sockets.
         if !was_paused {
             self.find_silent_members();
+            self.replace_silent_leader();
         }
     }
 

@@ -14,6 +14,25 @@ use crate::types::{MemberId, Term};
 const TIMEOUT: &str = "no message from a leader within the election timeout";
 const LEADER_DOWN: &str = "the leader is down: its connections have closed";
 
+/// The evidence that a leader is gone.
+#[derive(Clone, Copy, Default)]
+pub enum LeaderLoss {
+    /// Its connections have closed.
+    #[default]
+    Down,
+    /// It has sent nothing for more than an election timeout.
+    Silent,
+}
+
+impl LeaderLoss {
+    fn cause(self) -> &'static str {
+        match self {
+            Self::Down => LEADER_DOWN,
+            Self::Silent => TIMEOUT,
+        }
+    }
+}
+
 /// Role, term and leader of a member.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct RoleState {
@@ -47,6 +66,8 @@ pub(super) struct RoleChanges {
     pending: VecDeque<RoleChange>,
     /// Cause of the latest leadership transfer that this member started.
     pub transfer_cause: &'static str,
+    /// Evidence for the latest loss of a leader.
+    loss: LeaderLoss,
 }
 
 impl RaftDriver {
@@ -85,11 +106,12 @@ impl RaftDriver {
 
     /// Stops following `leader`, so that this member grants pre-votes. The election timer keeps running. Returns whether
     /// this member was following it.
-    pub fn forget_leader(&mut self, leader: MemberId) -> bool {
+    pub fn forget_leader(&mut self, leader: MemberId, loss: LeaderLoss) -> bool {
+        self.roles.loss = loss;
         let follows = self.role() == Role::Follower && self.leader() == Some(leader);
         if follows {
             self.raw.raft.leader_id = raft::INVALID_ID;
-            self.note_role(LEADER_DOWN, None);
+            self.note_role(loss.cause(), None);
         }
         follows
     }
@@ -105,7 +127,7 @@ impl RaftDriver {
             // `raft` returns no error for this local message.
             let _ = self.raw.campaign();
         }
-        self.note_role(LEADER_DOWN, None);
+        self.note_role(self.roles.loss.cause(), None);
     }
 
     /// Returns whether the newest message since the last drain grants a pre-vote.
@@ -153,7 +175,7 @@ impl RaftDriver {
             && message.msg_type == MessageType::MsgRequestPreVote
             && let Some(leader) = self.leader()
         {
-            self.forget_leader(leader);
+            self.forget_leader(leader, LeaderLoss::Down);
         }
         // `step` fails for a message from a removed member, which can be ignored.
         let _ = self.raw.step(message);

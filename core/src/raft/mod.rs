@@ -28,7 +28,7 @@ pub(crate) mod wire;
 pub use driver::{
     CommittedEntry, ConfState, Outgoing, RaftDriver, RaftDriverConfig, ReadRound, Readiness, Ready,
 };
-pub use election::{RoleChange, RoleState};
+pub use election::{LeaderLoss, RoleChange, RoleState};
 pub use ingress::Refused;
 pub use membership::{MembershipChange, membership_payload};
 pub use snapshot::{Arrival, SnapshotPoint};
