@@ -284,7 +284,7 @@ pub struct MemberEvent {
     #[prost(int64, tag = "1")]
     pub time_ms: i64,
     /// One of started, leader-elected, leader-lost, added, promoted, removed, unreachable, reachable, alarm-raised,
-    /// alarm-cleared, damaged, repaired and events-dropped.
+    /// alarm-cleared, damaged, repaired, out-of-service, back-in-service and events-dropped.
     #[prost(string, tag = "2")]
     pub kind: ::prost::alloc::string::String,
     /// Name of the member that the event is about, or its id if it has no name.

@@ -1,4 +1,4 @@
-//! The gRPC health service. It supports only the empty service name. A check fails while the member is out of service.
+//! The gRPC health service. It supports only the empty service name. It is not serving while the member is out of service.
 
 use folkmoot_core::error::Error;
 use folkmoot_proto::health::health_check_response::ServingStatus;
@@ -7,7 +7,7 @@ use futures_util::{StreamExt as _, stream};
 use tonic::{Request, Response, Status};
 
 use super::Answer;
-use crate::member::NodeHandle;
+use crate::member::{NodeHandle, Outage};
 use crate::wire::{ResponseStream, status};
 
 /// The gRPC health service.
@@ -28,26 +28,34 @@ impl health_server::Health for Health {
         if !request.into_inner().service.is_empty() {
             return Err(Status::not_found("unknown service"));
         }
-        let serving = match self.node.status().out_of_service() {
-            Some(_) => ServingStatus::NotServing,
-            None => ServingStatus::Serving,
-        };
-        Ok(Response::new(HealthCheckResponse { status: serving as i32 }))
+        Ok(Response::new(response(self.node.status().out_of_service())))
     }
 
     type WatchStream = ResponseStream<HealthCheckResponse>;
 
     async fn watch(&self, request: Request<HealthCheckRequest>) -> Answer<Self::WatchStream> {
-        let is_known_service = request.into_inner().service.is_empty();
-        let serving = if is_known_service { ServingStatus::Serving } else { ServingStatus::ServiceUnknown };
-        let current_status = stream::once(async move { Ok(HealthCheckResponse { status: serving as i32 }) });
+        let statuses = if request.into_inner().service.is_empty() {
+            let mut outages = self.node.status().outages();
+            outages.mark_changed();
+            let statuses = stream::unfold(outages, |mut outages| async move {
+                outages.changed().await.ok()?;
+                let outage = *outages.borrow_and_update();
+                Some((Ok(response(outage)), outages))
+            });
+            statuses.boxed()
+        } else {
+            let unknown = HealthCheckResponse { status: ServingStatus::ServiceUnknown as i32 };
+            stream::iter([Ok(unknown)]).chain(stream::pending()).boxed()
+        };
 
         let mut stopping = self.node.lifecycle().stopping();
-        // The status does not change until the server stops, which ends the stream.
-        let end = stream::once(async move {
-            let _ = stopping.wait_for(|stopping| *stopping).await;
-            Err(status(Error::Stopped))
-        });
-        Ok(Response::new(current_status.chain(end).boxed()))
+        let stopped = async move { drop(stopping.wait_for(|stopping| *stopping).await) };
+        let end = stream::once(async { Err(status(Error::Stopped)) });
+        Ok(Response::new(statuses.take_until(stopped).chain(end).boxed()))
     }
+}
+
+fn response(outage: Option<Outage>) -> HealthCheckResponse {
+    let status = if outage.is_some() { ServingStatus::NotServing } else { ServingStatus::Serving };
+    HealthCheckResponse { status: status as i32 }
 }

@@ -27,3 +27,5 @@ pub(crate) use listener::{Listener, Serves, Service, by_address};
 pub(crate) use problems::scan_while_leading;
 pub(crate) use runtimes::Runtimes;
 pub use waiting::WAITING_PREFIX;
+
+pub use crate::monitor::health::OUT_OF_SERVICE;

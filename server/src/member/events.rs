@@ -3,6 +3,7 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use folkmoot_core::cluster::{AlarmKind, Member};
+use folkmoot_core::node::OutOfService;
 use folkmoot_core::types::MemberId;
 
 /// Most events in the ring. A further one replaces the oldest.
@@ -35,6 +36,10 @@ pub enum MemberChange {
     Damaged,
     /// This member has replaced its damaged data.
     Repaired,
+    /// This member has begun to send its clients to the others.
+    OutOfService(OutOfService),
+    /// This member serves clients again.
+    BackInService,
     /// The ring of this member has dropped events up to this time.
     EventsDropped,
 }
@@ -55,6 +60,8 @@ impl MemberChange {
             Self::AlarmCleared(_) => "alarm-cleared",
             Self::Damaged => "damaged",
             Self::Repaired => "repaired",
+            Self::OutOfService(_) => "out-of-service",
+            Self::BackInService => "back-in-service",
             Self::EventsDropped => "events-dropped",
         }
     }
@@ -75,6 +82,8 @@ impl MemberChange {
             Self::AlarmCleared(kind) => format!("The alarm {} of member {name} was cleared.", kind.name()),
             Self::Damaged => format!("Member {name} has damaged data."),
             Self::Repaired => format!("Member {name} was repaired with the leader's data."),
+            Self::OutOfService(cause) => format!("Member {name} went out of service: {cause}."),
+            Self::BackInService => format!("Member {name} is back in service."),
             Self::EventsDropped => format!("Member {name} has dropped its older events of the cluster."),
         }
     }
@@ -105,7 +114,7 @@ fn name_of(id: MemberId, members: &[Member]) -> Option<String> {
 
 /// The last [`EVENTS_MAX`] events.
 pub(super) struct EventRing {
-    own_id: MemberId,
+    pub own_id: MemberId,
     events: VecDeque<MemberEvent>,
     /// Time of the last event that was dropped.
     dropped_ms: Option<u64>,

@@ -36,7 +36,7 @@ pub use core_thread::CoreThread;
 pub use damage::{Damage, DamageTracker, Repairs, Unreadable, refuse_recorded_damage};
 pub use handle::{BackupRequest, NodeHandle};
 pub use inbox::Inbox;
-pub use published::Published;
+pub use published::{Outage, Published};
 pub use reply_queue::ReplyQueue;
 pub use start_error::StartError;
 pub use storage_thread::{StorageContext, StorageHandle, StorageThread, storage_thread};

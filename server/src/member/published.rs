@@ -62,7 +62,7 @@ pub struct Published {
     leader_since: RwLock<Instant>,
     growths: AtomicU64,
     entry_format: AtomicU64,
-    outage: Mutex<Option<Outage>>,
+    outage: watch::Sender<Option<Outage>>,
     space: Mutex<ClusterSpace>,
     // Copies from the two fields above, which save each request a lock.
     has_outage: AtomicBool,
@@ -133,7 +133,7 @@ impl Published {
             growths: AtomicU64::new(0),
             entry_format: AtomicU64::new(status.entry_format),
             memory_low: AtomicBool::new(false),
-            outage: Mutex::default(),
+            outage: watch::Sender::default(),
             space: Mutex::default(),
             has_outage: AtomicBool::new(false),
             is_space_exhausted: AtomicBool::new(false),
@@ -353,14 +353,29 @@ impl Published {
 
     /// Returns why and since when this member serves no clients; `None` if it does.
     pub fn out_of_service(&self) -> Option<Outage> {
-        if self.has_outage.load(Ordering::Acquire) { *self.outage.lock() } else { None }
+        if self.has_outage.load(Ordering::Acquire) { *self.outage.borrow() } else { None }
+    }
+
+    /// Follows [`Self::out_of_service`].
+    pub fn outages(&self) -> watch::Receiver<Option<Outage>> {
+        self.outage.subscribe()
     }
 
     fn set_outage(&self, cause: Option<OutOfService>) {
-        let mut outage = self.outage.lock();
-        let since_ms = || outage.map_or_else(|| clock::wall_ms().cast_signed(), |outage| outage.since_ms);
-        *outage = cause.map(|cause| Outage { cause, since_ms: since_ms() });
+        let before = self.out_of_service();
+        if cause == before.map(|outage| outage.cause) {
+            return;
+        }
+
+        let since_ms = before.map_or_else(|| clock::wall_ms().cast_signed(), |outage| outage.since_ms);
+        self.outage.send_replace(cause.map(|cause| Outage { cause, since_ms }));
         self.has_outage.store(cause.is_some(), Ordering::Release);
+
+        if before.is_none() || cause.is_none() {
+            let change = cause.map_or(MemberChange::BackInService, MemberChange::OutOfService);
+            let own_id = self.events.lock().own_id;
+            self.record(change, own_id);
+        }
     }
 
     /// Returns when this member noticed that a log write hangs, in milliseconds since 1970; 0 if none does.

@@ -9,6 +9,9 @@ use serde_json::json;
 use crate::member::NodeHandle;
 use crate::wire::{NOSNIFF, ResponseBody, plain_text};
 
+/// Precedes the cause of an outage in the responses.
+pub const OUT_OF_SERVICE: &str = "member is out of service: ";
+
 /// An endpoint that runs a list of checks.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Probe {
@@ -179,7 +182,7 @@ fn closed_to_clients(node: &NodeHandle) -> Option<String> {
     } else if *node.lifecycle().stopping().borrow() || node.lifecycle().fatal_handler().failure().is_some() {
         Some("member is stopping".into())
     } else if let Some(outage) = node.status().out_of_service() {
-        Some(format!("member is out of service: {outage}"))
+        Some(format!("{OUT_OF_SERVICE}{outage}"))
     } else if node.disk().damage().refuses_clients() {
         Some("member has found damaged data".into())
     } else if !node.status().accepts_clients() {

@@ -7,7 +7,7 @@
 mod cluster;
 #[cfg(test)]
 mod contract;
-mod health;
+pub(crate) mod health;
 mod histograms;
 mod profiles;
 mod table;

@@ -6,6 +6,9 @@ use crate::cluster::support::{Cluster, diagnostics, eventually, http_get};
 use crate::common::{TestServer, assert_status, bytes, get, put, put_request};
 use folkmoot_harness::SmallDisk;
 use folkmoot_proto::etcdserverpb as pb;
+use folkmoot_proto::folkmootpb::{MemberEventsRequest, history_client::HistoryClient};
+use folkmoot_proto::health::health_check_response::ServingStatus;
+use folkmoot_proto::health::{HealthCheckRequest, health_client::HealthClient};
 use folkmoot_server::EngineKind;
 use rand::prelude::*;
 use tonic::Code;
@@ -85,6 +88,12 @@ async fn a_leader_with_a_full_disk_sends_its_clients_away_and_returns_by_itself(
         .await;
         let no_requests = futures_util::stream::pending::<pb::WatchRequest>();
         let mut watch = cluster.watch(0).await.watch(no_requests).await.unwrap().into_inner();
+        let mut health = HealthClient::new(cluster.channel(0).await);
+        let mut health = health.watch(HealthCheckRequest::default()).await.unwrap().into_inner();
+        let mut until_health_is = async |status: ServingStatus| {
+            while health.message().await.unwrap().unwrap().status() != status {}
+        };
+        until_health_is(ServingStatus::Serving).await;
 
         let others = disk.fill("others", 0);
         for _ in 0..8 {
@@ -96,11 +105,19 @@ async fn a_leader_with_a_full_disk_sends_its_clients_away_and_returns_by_itself(
         assert!(refusal.message().contains("its disk is full"), "{refusal}");
         eventually("a new leader", async || (cluster.leader().await != 0).then_some(())).await;
         cluster.put(2, "a", "missed").await;
+        until_health_is(ServingStatus::NotServing).await;
 
         std::fs::remove_file(others).unwrap();
+        until_health_is(ServingStatus::Serving).await;
         until_put_returns(&mut cluster.kv(0).await, Code::Ok).await;
         assert_eq!(cluster.get(0, "a").await.unwrap(), "missed");
     }
+
+    let mut history = HistoryClient::new(cluster.channel(0).await);
+    let events = history.member_events(MemberEventsRequest::default()).await.unwrap().into_inner().events;
+    let outages: Vec<_> = events.iter().filter(|event| event.kind.ends_with("service")).collect();
+    assert!(outages[0].text.ends_with("went out of service: its disk is full."), "{outages:?}");
+    assert_eq!(outages.last().unwrap().kind, "back-in-service");
 
     let oldest = pb::RangeRequest { key: bytes("a"), revision: first_revision, ..Default::default() };
     cluster.kv(1).await.range(oldest).await.expect("no history is lost");

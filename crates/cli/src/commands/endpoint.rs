@@ -323,9 +323,15 @@ fn health_text(all: &[Health]) -> Vec<u8> {
 /// A member is healthy if it serves a linearizable read and reports no alarm.
 async fn check(context: &Context, endpoint: &str) -> Result<()> {
     let member = context.member(endpoint).await?;
-    if member.status(endpoint).await?.is_learner {
-        // Fail now: the client library would retry the read until it times out, in case the learner is promoted.
+    // Fail now: the client library would retry the read until it times out, in case the member begins to serve.
+    let status = member.messages().status_with_real_version(endpoint).await?;
+    if status.is_learner {
         return Err(Failure::new("etcdserver: rpc not supported for learner"));
+    }
+    if let Some(outage) =
+        status.diagnostics.filter(|found| !found.out_of_service.is_empty() && !found.corrupt)
+    {
+        return Err(Failure::new(format!("member is out of service: {}", outage.out_of_service)));
     }
 
     // A permission error still proves health: the member returns it only after it has reached a quorum.

@@ -124,6 +124,10 @@ event_kinds! {
     MemberDamaged = "member-damaged",
     /// A member replaced its damaged data.
     MemberRepaired = "member-repaired",
+    /// A member began to send its clients to the others.
+    MemberOutOfService = "member-out-of-service",
+    /// A member serves clients again.
+    MemberBackInService = "member-back-in-service",
     /// Another event of a member, from a newer version.
     MemberChanged = "member-changed",
     /// An alarm was raised.

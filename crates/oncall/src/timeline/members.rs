@@ -150,6 +150,8 @@ fn event_of(report: &MemberEvent) -> Event {
         "reachable" => EventKind::MemberReachable,
         "damaged" => EventKind::MemberDamaged,
         "repaired" => EventKind::MemberRepaired,
+        "out-of-service" => EventKind::MemberOutOfService,
+        "back-in-service" => EventKind::MemberBackInService,
         "alarm-raised" => EventKind::AlarmRaised,
         "alarm-cleared" => EventKind::AlarmCleared,
         "events-dropped" => EventKind::Gap,
@@ -160,6 +162,7 @@ fn event_of(report: &MemberEvent) -> Event {
         EventKind::MemberLeaderLost
             | EventKind::MemberUnreachable
             | EventKind::MemberDamaged
+            | EventKind::MemberOutOfService
             | EventKind::AlarmRaised
             | EventKind::Gap
     );

@@ -12,7 +12,8 @@ use futures_util::FutureExt as _;
 use futures_util::future::{LocalBoxFuture, Shared, join_all, select_ok};
 use tokio::time::Instant;
 
-use super::{before, reason, waiting};
+use super::waiting::{self, Obstacle};
+use super::{before, reason};
 use crate::commands::endpoint::{Scope, endpoints};
 use crate::context::Context;
 use crate::failure::{Failure, Result};
@@ -181,7 +182,14 @@ async fn connect(context: &Context, endpoint: &str, deadline: Instant) -> Contac
     // The client retries a waiting member until the deadline, so this query can't come after its failure.
     let waits = async {
         tokio::time::sleep(HEAD_START).await;
-        waiting::reason(&context.connect, endpoint).await
+        match waiting::obstacle(&context.connect, endpoint).await? {
+            Obstacle::Starting(reason) => Some(reason),
+            // Its status says more, but with a hung disk it never learns of the login that this needs.
+            Obstacle::OutOfService(reason) => {
+                tokio::time::sleep_until(deadline - HEAD_START).await;
+                Some(reason)
+            }
+        }
     };
     tokio::select! {
         reached = before(deadline, request_status(context, endpoint)) => Ok(reached?),
