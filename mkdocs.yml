@@ -153,6 +153,7 @@ nav:
       - Releasing: internals/releasing.md
       - Backlog: internals/backlog.md
       - Verifier of certificates: ../crates/trust/README.md
+      - Text files and quoting: ../crates/text/README.md
       - Testing:
           - Test tools: ../testing/README.md
           - Robustness checks of etcd: ../testing/faults/robustness/README.md

@@ -16,6 +16,7 @@ import (
 	"filippo.io/age"
 
 	"github.com/folkmoot/folkmoot/sdk-go/internal/items"
+	"github.com/folkmoot/folkmoot/sdk-go/internal/textfile"
 )
 
 // A ciphertext is a prefix, the fingerprint of its recipients, a colon, and an age file in Base64 (CF-24). The file
@@ -127,6 +128,9 @@ func readKeys(file string) ([]age.Identity, error) {
 	}
 
 	text, err := readRegularFile(file, keyFileBytesMax)
+	if err == nil {
+		text, err = textfile.Decode(text)
+	}
 	var keys []age.Identity
 	if err == nil {
 		keys, err = parseKeys(string(text))

@@ -21,17 +21,6 @@ impl Key {
     }
 }
 
-/// Returns whether a character would let two keys look the same, or reverse the text around it.
-fn is_invisible(c: char) -> bool {
-    match c {
-        // The no-break space, the soft hyphen, and the byte order mark.
-        '\u{a0}' | '\u{ad}' | '\u{feff}' => true,
-        // Spaces, joiners, line separators, and controls of the direction.
-        '\u{2000}'..='\u{200f}' | '\u{2028}'..='\u{202f}' | '\u{2060}'..='\u{206f}' => true,
-        _ => c.is_control(),
-    }
-}
-
 impl fmt::Display for Key {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let escape = |f: &mut fmt::Formatter<'_>, bytes: &[u8]| {
@@ -42,7 +31,7 @@ impl fmt::Display for Key {
             for c in chunk.valid().chars() {
                 match c {
                     '\\' => f.write_str("\\\\")?,
-                    _ if is_invisible(c) => escape(f, c.encode_utf8(&mut [0; 4]).as_bytes())?,
+                    _ if folkmoot_text::is_invisible(c) => escape(f, c.encode_utf8(&mut [0; 4]).as_bytes())?,
                     _ => f.write_char(c)?,
                 }
             }
@@ -170,7 +159,7 @@ mod tests {
         #[test]
         fn every_key_returns_unchanged_from_its_visible_text(bytes in vec(select(&b"\\\\xx0a\n\0\xe2\x80\xae\xc3\xff"[..]), 0..12)) {
             let text = Key::of(&bytes).to_string();
-            prop_assert!(!text.contains(is_invisible));
+            prop_assert!(!text.contains(folkmoot_text::is_invisible));
             prop_assert_eq!(Key::from(text).0, bytes);
         }
 

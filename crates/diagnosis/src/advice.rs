@@ -1,11 +1,11 @@
 //! The result of a check: a problem, its weight, and the commands to type.
 
 use folkmoot_proto::etcdserverpb::ClusterProblem;
+use folkmoot_text::shell_word;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::member::MemberReport;
-use crate::text::shell_word;
 
 /// The state of a cluster, from best to worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]

@@ -40,15 +40,6 @@ pub fn printable(text: &str) -> String {
     out
 }
 
-/// Quotes a text from a member, so that a person can paste the command into a shell.
-pub fn shell_word(text: &str) -> String {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_.,:/".contains(c);
-    if !text.is_empty() && text.chars().all(is_plain) {
-        return text.to_owned();
-    }
-    format!("'{}'", text.replace('\'', r"'\''"))
-}
-
 /// Returns the state of a repair, and what an operator should do about it.
 pub fn describe_repair(repair: Repair) -> &'static str {
     match repair {

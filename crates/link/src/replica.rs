@@ -5,6 +5,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use folkmoot_client::{Candidate, ErrorKind, Leadership};
+use folkmoot_text::shell_word;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::state::{State, now_ms, shortened};
@@ -77,9 +78,8 @@ async fn claim_at_start(link: &Link) -> Result<()> {
         match error.kind() {
             ErrorKind::PermissionDenied => {
                 return Err(Error::Refused(format!(
-                    "{error}; grant it with `folkmoot role permit ROLE --lead {}{}`",
-                    status::LINKS_PREFIX,
-                    link.name
+                    "{error}; grant it with `folkmoot role permit ROLE --lead {}`",
+                    shell_word(&format!("{}{}", status::LINKS_PREFIX, link.name))
                 )));
             }
             ErrorKind::AuthFailed | ErrorKind::InvalidArgument => return Err(error.into()),

@@ -7,6 +7,7 @@ use std::time::Duration;
 use folkmoot_client::kv::GetOptions;
 use folkmoot_client::recipes::registry::Layout;
 use folkmoot_client::{Client, Compare, Delete, Get, Is, KeyValue, Keys, Pages, Put, Txn};
+use folkmoot_text::shell_word;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
@@ -170,7 +171,9 @@ pub(crate) async fn claim(link: &Link) -> Result<(Status, i64)> {
             return Err(Error::Refused(format!(
                 "another link has this name; set --name, or stop that link and run `folkmoot link delete {}` \
                  source={:?} destination={:?}",
-                link.name, stored.source, stored.destination
+                shell_word(&link.name),
+                stored.source,
+                stored.destination
             )));
         }
 

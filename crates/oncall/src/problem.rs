@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use folkmoot_client::recipes::decode::Process;
-use folkmoot_diagnosis::text::shell_word;
 use folkmoot_diagnosis::{Check, Remedy};
 use folkmoot_proto::etcdserverpb::ClusterProblem;
+use folkmoot_text::shell_word;
 use serde::{Deserialize, Serialize};
 
 use crate::subject::{Subject, SubjectKind};
@@ -459,7 +459,7 @@ pub(crate) fn one_short_line(text: &str) -> String {
 }
 
 /// Quotes the last argument of a command, and keeps it from being read as a flag.
-fn argument(text: &str) -> String {
+pub(crate) fn argument(text: &str) -> String {
     let escape = if text.starts_with('-') { "-- " } else { "" };
     format!("{escape}{}", shell_word(text))
 }
@@ -483,7 +483,7 @@ mod tests {
     fn a_name_from_the_store_stays_one_argument() {
         let command = |name| ProblemKind::JobFailed.command(&Subject::new(SubjectKind::Job, name));
         assert_eq!(command("billing/invoices"), "folkmoot job runs billing/invoices");
-        assert_eq!(command("a'; rm $HOME"), r"folkmoot job runs 'a'\''; rm $HOME'");
+        assert_eq!(command("a'; rm $HOME"), r#"folkmoot job runs "a'; rm "'$HOME'"#);
         assert_eq!(command("--endpoints"), "folkmoot job runs -- --endpoints");
     }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
-use std::io::{self, Read as _};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
@@ -19,7 +19,7 @@ use crate::options::TlsOptions;
 const NO_CERTIFICATE: &str = "no certificate found, expected PEM with \"-----BEGIN CERTIFICATE-----\"";
 
 /// Largest file that is read, in bytes.
-const FILE_BYTES_MAX: u64 = 16 << 20;
+const FILE_BYTES_MAX: usize = 16 << 20;
 
 /// A file path, together with the name of the setting it came from, for error messages.
 #[derive(Clone, Debug)]
@@ -41,12 +41,7 @@ impl SettingFile {
                 return Err(io::Error::other("not a regular file"));
             }
 
-            let mut content = Vec::new();
-            File::open(&self.path)?.take(FILE_BYTES_MAX + 1).read_to_end(&mut content)?;
-            if content.len() as u64 > FILE_BYTES_MAX {
-                return Err(io::Error::other("larger than 16 MiB"));
-            }
-            Ok(content)
+            folkmoot_text::read_bytes(File::open(&self.path)?, FILE_BYTES_MAX)
         };
         read().map_err(|error| self.error(&format!("cannot read a TLS file: {error}")))
     }

@@ -83,9 +83,11 @@ fn load(file: &SettingFile) -> Result<Revoked, TlsError> {
     };
     let lists = match text.first() {
         Some(&SEQUENCE_TAG) => vec![CertificateRevocationListDer::from(text)],
-        _ => CertificateRevocationListDer::pem_slice_iter(&text)
-            .collect::<Result<_, _>>()
-            .map_err(|error| malformed(&error))?,
+        _ => CertificateRevocationListDer::pem_slice_iter(
+            folkmoot_text::decode_lossy(&text).replace('\u{feff}', "").as_bytes(),
+        )
+        .collect::<Result<_, _>>()
+        .map_err(|error| malformed(&error))?,
     };
     if lists.iter().all(|list| list.is_empty()) {
         return Err(malformed(&"file contains no list"));

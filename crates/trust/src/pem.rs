@@ -23,7 +23,8 @@ fn blocks(text: &[u8], is_wanted: fn(&[u8]) -> bool) -> Vec<Vec<u8>> {
     let mut label = None;
     let mut content = Vec::new();
 
-    for line in text.split(|byte| b"\r\n".contains(byte)) {
+    // In a bundle that was joined from several files, each may have brought its byte order mark.
+    for line in folkmoot_text::decode_lossy(text).split(['\r', '\n', '\u{feff}']).map(str::as_bytes) {
         let marker = |start: &[u8]| line.trim_ascii_end().strip_prefix(start)?.strip_suffix(b"-----");
         if let Some(begin) = marker(b"-----BEGIN ") {
             label = Some(begin);

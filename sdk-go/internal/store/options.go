@@ -1,6 +1,7 @@
 package store
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"crypto/tls"
@@ -17,6 +18,8 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.opentelemetry.io/otel/metric"
+
+	"github.com/folkmoot/folkmoot/sdk-go/internal/textfile"
 )
 
 const (
@@ -257,13 +260,14 @@ func loadIdentity(certificate, key string) ([]tls.Certificate, error) {
 
 func readPEM(noun, source string) ([]byte, error) {
 	if strings.Contains(source, "-----BEGIN") {
-		return []byte(source), nil
+		return []byte(strings.ReplaceAll(source, "\ufeff", "")), nil
 	}
 	text, err := readFile(source)
 	if err != nil {
 		return nil, Invalid("cannot read the %s: %v", noun, err)
 	}
-	return text, nil
+	// In a bundle that was joined from several files, each may have brought its byte order mark.
+	return bytes.ReplaceAll(text, []byte("\ufeff"), nil), nil
 }
 
 // readFile leaves the path out of its errors, because it may be the secret itself (C-11).
@@ -283,5 +287,8 @@ func readFile(path string) ([]byte, error) {
 	if len(text) > fileBytesMax {
 		return nil, errors.New("file exceeds 4 MiB")
 	}
-	return text, errors.Unwrap(err)
+	if err != nil {
+		return nil, errors.Unwrap(err)
+	}
+	return textfile.Decode(text)
 }

@@ -161,6 +161,6 @@ func (o *boundedOutput) Write(chunk []byte) (int, error) {
 }
 
 func firstLine(text []byte) string {
-	line, _, _ := strings.Cut(string(text), "\n")
+	line, _, _ := strings.Cut(strings.TrimPrefix(string(text), "\ufeff"), "\n")
 	return strings.TrimSuffix(line, "\r")
 }

@@ -13,8 +13,7 @@ use std::time::{Duration, Instant};
 use crate::error::{Error, ErrorKind, Result};
 
 /// Limit of a password file, and of a password command's output.
-const MEBIBYTES_MAX: usize = 4;
-const BYTES_MAX: usize = MEBIBYTES_MAX << 20;
+const BYTES_MAX: usize = 4 << 20;
 const CHUNK_BYTES: usize = 16 << 10;
 /// Wait for the end of the output after the exit. A daemon that the command has started may keep the pipe open.
 const OUTPUT_GRACE: Duration = Duration::from_secs(1);
@@ -69,12 +68,7 @@ impl Password {
 
 /// Reads `input` to its end, and returns the first line.
 fn first_line(input: impl Read) -> io::Result<String> {
-    let mut text = String::new();
-    input.take(BYTES_MAX as u64 + 1).read_to_string(&mut text)?;
-    if text.len() > BYTES_MAX {
-        return Err(io::Error::other(format!("text exceeds {MEBIBYTES_MAX} MiB")));
-    }
-    Ok(text.lines().next().unwrap_or_default().to_owned())
+    Ok(folkmoot_text::read(input, BYTES_MAX)?.lines().next().unwrap_or_default().to_owned())
 }
 
 // tokio's processes would install a handler for SIGCHLD, which belongs to the application.
@@ -125,7 +119,7 @@ fn finish(child: &mut Child, timeout: Duration) -> io::Result<(ExitStatus, Strin
             _ => {}
         }
     }
-    Err(io::Error::other(format!("output exceeds {MEBIBYTES_MAX} MiB")))
+    Err(io::Error::other(format!("output exceeds {} MiB", BYTES_MAX >> 20)))
 }
 
 /// Returns the chunks of `input`. The thread waits until each is taken.

@@ -30,11 +30,14 @@ impl Pem {
     }
 
     pub fn read(&self) -> Result<Vec<u8>> {
+        const BYTES_MAX: usize = 16 << 20;
         match self {
             Self::Bytes(bytes) => Ok(bytes.clone()),
-            Self::File(path) => fs::read(path).map_err(|error| {
-                Error::invalid(format!("cannot read TLS file: {error} {}", self.place())).caused_by(error)
-            }),
+            Self::File(path) => fs::File::open(path)
+                .and_then(|file| folkmoot_text::read_bytes(file, BYTES_MAX))
+                .map_err(|error| {
+                    Error::invalid(format!("cannot read TLS file: {error} {}", self.place())).caused_by(error)
+                }),
         }
     }
 

@@ -44,15 +44,6 @@ pub fn init(config: &Config) -> Result<(), String> {
     Ok(())
 }
 
-/// Quotes a word of a suggested shell command, unless it needs no quotes.
-pub fn shell_word(word: &str) -> String {
-    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_./:=,".contains(&byte);
-    if !word.is_empty() && word.bytes().all(is_plain) {
-        return word.to_owned();
-    }
-    format!("'{}'", word.replace('\'', r"'\''"))
-}
-
 /// Installs a log output that passes each warning or error to `write`, as one line of text. Has no effect if the process
 /// already has one.
 pub fn init_warnings(write: fn(&[u8])) {

@@ -7,7 +7,6 @@
 
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::io::Read as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -30,7 +29,7 @@ use crate::config::{Config, ConfigError, Password};
 use crate::member::NodeHandle;
 use crate::wire::CallError;
 
-const FILE_BYTES_MAX: u64 = 1 << 20;
+const FILE_BYTES_MAX: usize = 1 << 20;
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// Separates the roles that the file owns from those of operators.
 const ROLE_PREFIX: &str = "auth-file:";
@@ -320,14 +319,10 @@ fn checked_password(password: &str) -> Result<Secret, String> {
 }
 
 fn read(path: &Path) -> Result<Zeroizing<String>, String> {
-    let mut text = Zeroizing::new(String::new());
-    let length = File::open(path)
-        .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_string(&mut text))
-        .map_err(|error| error.to_string())?;
-    if length as u64 > FILE_BYTES_MAX {
-        return Err(format!("the file exceeds {FILE_BYTES_MAX} bytes"));
-    }
-    Ok(text)
+    let bytes = File::open(path).and_then(|file| folkmoot_text::read_bytes(file, FILE_BYTES_MAX));
+    let bytes = Zeroizing::new(bytes.map_err(|error| error.to_string())?);
+    let text = folkmoot_text::decode(&bytes).map_err(|error| error.to_string())?;
+    Ok(Zeroizing::new(text.into_owned()))
 }
 
 fn invalid(path: &Path, reason: &str) -> ConfigError {

@@ -1,8 +1,8 @@
 //! Reads `--services-dir`. Each file and setting is used, refused or reported.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, File};
-use std::io::{self, Read as _};
+use std::fs::{self};
+use std::io::{self};
 use std::path::{Path, PathBuf};
 
 use parking_lot::Mutex;
@@ -11,7 +11,7 @@ use crate::definition::node::NODE_FROM_FILES;
 use crate::definition::{Definition, Origin, ServiceFile, Syntax};
 use crate::error::{Error, Result};
 
-const FILE_BYTES_MAX: u64 = 2 << 20;
+const FILE_BYTES_MAX: usize = 2 << 20;
 
 /// A directory in the format of Consul's `-config-dir`.
 pub struct ServiceDirectory {
@@ -42,7 +42,8 @@ impl ServiceDirectory {
                 ));
                 continue;
             };
-            let text = read_text(path).map_err(|error| invalid(path, error))?;
+            let text =
+                folkmoot_text::read_file(path, FILE_BYTES_MAX).map_err(|error| invalid(path, error))?;
             let file = ServiceFile::parse(&text, syntax).map_err(|error| invalid(path, error))?;
 
             if !file.ignored.is_empty() {
@@ -113,16 +114,6 @@ fn syntax_of(path: &Path) -> Option<Syntax> {
     // Opening a pipe would block. A broken link counts as a file, so that it is refused.
     let is_file = path.is_file() || !path.exists();
     if is_file && !is_hidden { Syntax::of(path) } else { None }
-}
-
-/// Reads a file. Fails if it exceeds [`FILE_BYTES_MAX`].
-fn read_text(path: &Path) -> io::Result<String> {
-    let mut reader = File::open(path)?.take(FILE_BYTES_MAX + 1);
-    let text = io::read_to_string(&mut reader);
-    if reader.limit() == 0 {
-        return Err(io::Error::other(format!("too large, split it limit_bytes={FILE_BYTES_MAX}")));
-    }
-    text
 }
 
 fn invalid(path: &Path, error: impl std::fmt::Display) -> Error {

@@ -214,7 +214,7 @@ fn fragmented(member: &MemberReport, status: &StatusResponse) -> Option<Advice> 
 
     let unused = text::size(unused.unsigned_abs());
     let problem = format!("{unused} of the database of {} are unused: defragment it", member.label());
-    let command = format!("folkmoot defrag --endpoints {}", text::shell_word(&member.endpoint()));
+    let command = format!("folkmoot defrag --endpoints {}", folkmoot_text::shell_word(&member.endpoint()));
     let advice =
         Advice::new(Check::Fragmentation, problem, FirstStep::Status(member.endpoint())).about(member);
     Some(advice.with_remedy("If its disk may be busy for a while", command))

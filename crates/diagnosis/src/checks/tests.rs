@@ -11,7 +11,6 @@ use serde_json::json;
 
 use super::*;
 use crate::advice::Verdict;
-use crate::text::shell_word;
 
 const DAY_SECONDS: i64 = 86_400;
 const HOUR_MS: i64 = 3_600_000;
@@ -423,12 +422,6 @@ fn a_member_that_runs_or_catches_up_is_never_treated_as_lost_or_ready() {
             assert_eq!(cluster.revision(), REVISION);
         }
     }
-}
-
-#[test]
-fn a_url_of_a_member_cannot_add_a_command() {
-    assert_eq!(shell_word("http://a:1,b:2"), "http://a:1,b:2");
-    assert_eq!(shell_word("a'; reboot"), r"'a'\''; reboot'");
 }
 
 #[test]

@@ -8,7 +8,6 @@ use folkmoot_client::embedding::limit_reads;
 use folkmoot_client::recipes::state::{ConfigState, ReleaseFailure};
 use folkmoot_client::{Client, Get, KeyChange, Keys, Result};
 use folkmoot_diagnosis::Remedy;
-use folkmoot_diagnosis::text::shell_word;
 
 use super::roles::Roles;
 use super::tracked::{
@@ -16,6 +15,7 @@ use super::tracked::{
     visit_deletions,
 };
 use super::{Problem, ProblemKind, Round};
+use crate::problem::argument;
 use crate::subject::{Subject, SubjectKind};
 
 const CONFIG_PREFIX: &str = "config/";
@@ -285,7 +285,7 @@ fn evaluate(
 }
 
 fn unbound_secrets(subject: &Subject, config: &ConfigState) -> Problem {
-    let name = shell_word(&subject.name);
+    let name = argument(&subject.name);
     let condition = match config.rollout() {
         Some(_) => "After config abort, with the readers' key in FOLKMOOT_AGE_KEY_FILE",
         None => "With the readers' key in FOLKMOOT_AGE_KEY_FILE",

@@ -6,10 +6,11 @@ use std::collections::BTreeSet;
 
 use folkmoot_client::{Access, Client, ErrorKind, Keys, Permission, Result};
 use folkmoot_diagnosis::Remedy;
-use folkmoot_diagnosis::text::shell_word;
 use folkmoot_proto::etcdserverpb::AuthStatusRequest;
+use folkmoot_text::shell_word;
 
 use super::{Problem, ProblemKind, Round};
+use crate::problem::argument;
 use crate::scope::Scope;
 use crate::subject::{Subject, SubjectKind};
 
@@ -92,11 +93,11 @@ fn incomplete_namespaces(permissions: &[Permission], key_prefix: &[u8]) -> Vec<S
 }
 
 fn problem(role: &str, namespace: &str, key_prefix: &[u8]) -> Problem {
-    let mut command =
-        format!("folkmoot role permit {} --config-report {}", shell_word(role), shell_word(namespace));
+    let mut command = format!("folkmoot role permit --config-report={}", shell_word(namespace));
     if !key_prefix.is_empty() {
-        command += &format!(" --key-prefix {}", shell_word(&String::from_utf8_lossy(key_prefix)));
+        command += &format!(" --key-prefix={}", shell_word(&String::from_utf8_lossy(key_prefix)));
     }
+    command += &format!(" {}", argument(role));
 
     let cause = format!("Role {role} may not record a failed release, so new processes run it: `{command}`.");
     let remedy = Remedy { condition: "To add the two missing permissions".into(), command };

@@ -1,8 +1,6 @@
 //! The content of `--issuers-file`, and its checks.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::File;
-use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
 use folkmoot_core::auth::ROOT;
@@ -13,7 +11,7 @@ use super::rules::Rule;
 use crate::auth::managed::{NAME_RULE, TOKEN_LOGIN, is_valid_name};
 
 /// Size limit of this file, and of those that it names.
-const FILE_BYTES_MAX: u64 = 1 << 20;
+const FILE_BYTES_MAX: usize = 1 << 20;
 /// Each issuer can keep a thread busy.
 const ISSUERS_MAX: usize = 32;
 const USERS_MAX_DEFAULT: usize = 1000;
@@ -182,14 +180,8 @@ impl IssuerSettings {
     }
 }
 
-/// Reads a file of bounded size. The error names its path.
+/// Reads a text file of bounded size. The error names its path.
 pub(super) fn read(path: &Path) -> Result<Vec<u8>, String> {
-    let mut bytes = Vec::new();
-    File::open(path)
-        .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes))
-        .map_err(|error| format!("cannot read {}: {error}", path.display()))?;
-    if bytes.len() as u64 > FILE_BYTES_MAX {
-        return Err(format!("{} exceeds {FILE_BYTES_MAX} bytes", path.display()));
-    }
-    Ok(bytes)
+    let text = folkmoot_text::read_file(path, FILE_BYTES_MAX);
+    text.map(String::into_bytes).map_err(|error| format!("cannot read {}: {error}", path.display()))
 }

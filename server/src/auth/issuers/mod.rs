@@ -21,8 +21,6 @@ use bytes::Bytes;
 use folkmoot_core::auth::Signature;
 use folkmoot_core::error::Error;
 use folkmoot_proto::etcdserverpb::IssuerStatus;
-use tokio_rustls::rustls::pki_types::CertificateDer;
-use tokio_rustls::rustls::pki_types::pem::PemObject as _;
 
 use super::Secret;
 use super::idle::preferably_when_idle;
@@ -158,8 +156,8 @@ impl Issuer {
 fn read_certificates(path: &Path) -> Result<String, String> {
     let invalid = || format!("expected certificates (PEM) in {}", path.display());
     let mut pem = String::new();
-    for certificate in CertificateDer::pem_slice_iter(&file::read(path)?) {
-        let encoded = STANDARD.encode(certificate.map_err(|_| invalid())?);
+    for certificate in folkmoot_trust::certificates(&file::read(path)?) {
+        let encoded = STANDARD.encode(certificate);
         pem.push_str(&format!("-----BEGIN CERTIFICATE-----\n{encoded}\n-----END CERTIFICATE-----\n"));
     }
     if pem.is_empty() { Err(invalid()) } else { Ok(pem) }

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use folkmoot_core::apply::meta::Applied;
 use folkmoot_peer::BackupReport;
+use folkmoot_text::shell_word;
 use tokio::sync::{oneshot, watch};
 
 use crate::backup::{History, Repository, Target, consent};
 use crate::config::{Backups, Config, InitialCluster};
-use crate::log::shell_word;
 use crate::member::StartError;
 use crate::offline::restore::{RestoreChanges, RestoreError, restore_plan};
 

@@ -5,7 +5,7 @@
 
 use std::collections::{HashMap, HashSet};
 use std::fs::File;
-use std::io::{self, Read as _};
+use std::io::{self};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
@@ -20,7 +20,7 @@ use crate::limits::Tenant;
 use crate::metrics::TOKEN_FILE_FAILING_SINCE;
 
 const TOKEN_BYTES_MIN: usize = 16;
-const FILE_BYTES_MAX: u64 = 4 << 20;
+const FILE_BYTES_MAX: usize = 4 << 20;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 type Hash = [u8; 32];
@@ -150,16 +150,10 @@ impl TokenFile {
 
     fn read(&self) -> Content {
         let file = if self.is_regular { open_regular(&self.path) } else { File::open(&self.path) };
-        let mut bytes = Vec::new();
-        let length = file
-            .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes))
-            .map_err(|error| error.to_string())?;
-        if length as u64 > FILE_BYTES_MAX {
-            return Err(format!("the file exceeds {FILE_BYTES_MAX} bytes"));
-        }
+        let bytes = file.and_then(|file| folkmoot_text::read_bytes(file, FILE_BYTES_MAX));
 
         // An invalid byte affects only its own line.
-        Ok(String::from_utf8_lossy(&bytes).into_owned())
+        Ok(folkmoot_text::decode_lossy(&bytes.map_err(|error| error.to_string())?).into_owned())
     }
 }
 
@@ -283,7 +277,7 @@ mod tests {
 
     #[test]
     fn an_unusable_file_grants_nothing_and_is_reported_once() {
-        let padding = " ".repeat(FILE_BYTES_MAX as usize);
+        let padding = " ".repeat(FILE_BYTES_MAX);
         let cases = [
             (format!("{KEPT} raed\n{NEW} read"), "line=1", vec![KEPT]),
             (format!("{KEPT} read\n{NEW} read\n{NEW} read"), "line=3", vec![KEPT]),

@@ -187,7 +187,9 @@ fn variable(name: &str) -> Option<String> {
 }
 
 fn token() -> Result<Option<HeaderValue>> {
-    let from_file = variable("CONSUL_HTTP_TOKEN_FILE").map(std::fs::read_to_string).transpose();
+    const BYTES_MAX: usize = 64 << 10;
+    let from_file =
+        variable("CONSUL_HTTP_TOKEN_FILE").map(|path| folkmoot_text::read_file(path, BYTES_MAX)).transpose();
     let from_file =
         from_file.map_err(|error| Error::invalid(format!("cannot read CONSUL_HTTP_TOKEN_FILE: {error}")))?;
     let text = from_file.or_else(|| variable("CONSUL_HTTP_TOKEN"));
