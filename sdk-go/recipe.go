@@ -17,6 +17,8 @@ import (
 	"github.com/folkmoot/folkmoot/sdk-go/internal/store"
 )
 
+const nameBytesMax = 1024
+
 // The parts in this file serve locks, elections, jobs and groups alike.
 
 // withdrawalMax is the time for which a call that has failed waits for the deletion of its key (M-4).
@@ -31,6 +33,8 @@ func (c *Client) checkCall(ctx context.Context, name string) error {
 		return store.ErrNoContext
 	case name == "" || strings.HasSuffix(name, "/"):
 		return store.Invalid("name must not be empty or end with a slash name=%q", name)
+	case len(name) > nameBytesMax:
+		return store.Invalid("name is too long, shorten or hash it bytes=%d limit=%d", len(name), nameBytesMax)
 	case !utf8.ValidString(name):
 		return store.Invalid("name must be valid UTF-8 name=%q", name)
 	}

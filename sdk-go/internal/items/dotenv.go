@@ -9,7 +9,7 @@ import (
 var (
 	errNoVariable = errors.New("expected NAME=value, with matching quotes; end a plain item's name with .txt")
 
-	dotenvUnescapes = strings.NewReplacer(`\\`, `\`, `\n`, "\n", `\"`, `"`)
+	dotenvUnescapes = strings.NewReplacer(`\\`, `\`, `\n`, "\n", `\"`, `"`, "\r\n", "\n")
 )
 
 // parseDotenv parses lines of NAME=value, with an optional "export", quotes and comments. It does not expand ${…}.
@@ -46,7 +46,8 @@ func parseDotenv(src *source) ([]content, error) {
 func cutVariable(text string, r reading) (value any, rest string, isClosed bool) {
 	trimmed := strings.TrimLeft(text, blanks)
 	if quoted, isQuoted := strings.CutPrefix(trimmed, "'"); isQuoted {
-		return strings.Cut(quoted, "'")
+		literal, rest, isClosed := strings.Cut(quoted, "'")
+		return strings.ReplaceAll(literal, "\r\n", "\n"), rest, isClosed
 	}
 	if quoted, isQuoted := strings.CutPrefix(trimmed, `"`); isQuoted {
 		escaped, fromQuote := splitBeforeUnescaped(quoted, `"`)

@@ -85,7 +85,7 @@ func parseItem(path, stored string, r reading, size *treeSize) (*item, error) {
 		return nil, fmt.Errorf("path has more than %d levels", depthMax)
 	}
 	if !utf8.ValidString(stored) {
-		return nil, errors.New("item is not UTF-8, convert it as with `iconv -f latin1 -t utf-8`")
+		return nil, errors.New("item is not UTF-8, save it as UTF-8 and publish it again")
 	}
 
 	it := &item{path: path, source: source{text: strings.TrimPrefix(stored, byteOrderMark), reading: r}}
@@ -128,15 +128,32 @@ func (it *item) parse(stored string) ([]content, error) {
 		value = stored
 	} else {
 		it.setPlace(it.path)
-		text := it.text
-		// `echo` and editors end a single line with a line break.
-		if line, rest := cutLine(text); rest == "" {
-			text = line
-		}
-		value = readPlain(text, it.reading)
+		value = readPlain(withoutPadding(it.text), it.reading)
 	}
 	it.noteValue(0, len(it.text), value)
 	return []content{{value: value}}, nil
+}
+
+// withoutPadding drops what `echo` and editors leave around a plain value: the blank lines around a single line, and
+// the blanks around a number or a boolean.
+func withoutPadding(text string) string {
+	const asciiSpaces = " \t\n\f\r"
+	trimmed := strings.Trim(text, asciiSpaces)
+	for _, r := range []reading{defaultReading, alternativeReading} {
+		if _, isText := readPlain(trimmed, r).(string); !isText {
+			return trimmed
+		}
+	}
+	if line, rest := cutLine(text); rest == "" {
+		return line
+	}
+	if trimmed == "" || strings.Contains(trimmed, "\n") {
+		return text
+	}
+
+	blankStart := text[:strings.Index(text, trimmed)]
+	line, _ := cutLine(text[strings.LastIndexByte(blankStart, '\n')+1:])
+	return line
 }
 
 func (it *item) setPlace(place string) {

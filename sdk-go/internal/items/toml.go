@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"regexp"
+	"strings"
 	"time"
 
 	"github.com/pelletier/go-toml/v2/unstable"
@@ -200,6 +201,14 @@ func (r *tomlReader) scalar(node *unstable.Node) (any, error) {
 	text := string(node.Data)
 	switch node.Kind {
 	case unstable.String:
+		// The library keeps the line breaks of the file, and escapes must stay.
+		if written := r.text[r.at : r.at+int(node.Raw.Length)]; strings.Contains(written, "\r\n") {
+			var parser unstable.Parser
+			parser.Reset([]byte("v=" + strings.ReplaceAll(written, "\r\n", "\n")))
+			if parser.NextExpression() {
+				text = string(parser.Expression().Value().Data)
+			}
+		}
 		r.noteValue(r.at, r.at+int(node.Raw.Length), text)
 		return text, nil
 	case unstable.Bool:

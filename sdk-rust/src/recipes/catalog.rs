@@ -330,7 +330,7 @@ impl Client {
         let small = SmallValues { prefix_bytes: CATALOG_PREFIX.len(), value_bytes_max: RECORD_BYTES_MAX };
         let records = scan::read(self, &keys, Some(Arc::new(small)), 0).await?;
 
-        let is_listed = |name: &str| name.starts_with(prefix) && super::keys::check_name(name).is_ok();
+        let is_listed = |name: &str| name.starts_with(prefix) && super::keys::check_stored_name(name).is_ok();
         let recipes = records.values().filter_map(|kv| parse(&kv.key));
         Ok(recipes.filter(|(name, _)| is_listed(name)).collect())
     }

@@ -17,7 +17,7 @@ use tokio::sync::watch;
 
 use super::acquire::log_end;
 use super::claim::Claim;
-use super::keys::check_name;
+use super::keys::{check_name, check_stored_name};
 use super::membership::Membership;
 use super::message_queue::ReceiveOptions;
 use crate::client::Client;
@@ -77,7 +77,12 @@ pub struct Claims {
 #[doc(hidden)]
 impl Claims {
     pub(super) fn new(client: &Client, name: &str, source: Source, grace: Duration) -> Result<Self> {
-        check_name(name)?;
+        // Consumers must be able to empty a queue of any name.
+        if matches!(source, Source::Queue(..)) {
+            check_stored_name(name)?
+        } else {
+            check_name(name)?
+        }
         Ok(Self { client: client.clone(), name: name.to_owned(), source, working: Working::default(), grace })
     }
 

@@ -16,7 +16,7 @@ pub fn recorded_recipe(key: &[u8]) -> Option<(String, RecipeKind)> {
     if !key.starts_with(CATALOG_PREFIX.as_bytes()) {
         return None;
     }
-    catalog::parse(key).filter(|(name, _)| keys::check_name(name).is_ok())
+    catalog::parse(key).filter(|(name, _)| keys::check_stored_name(name).is_ok())
 }
 
 /// Returns the key of the candidate with this lease.

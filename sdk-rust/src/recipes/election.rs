@@ -105,7 +105,7 @@ impl Client {
     /// # Cancel safety
     /// Dropping the future has no effect.
     pub async fn leader(&self, name: &str) -> Result<Option<Leader>> {
-        keys::check_name(name)?;
+        keys::check_stored_name(name)?;
         Ok(self.get(keys::first(name)).await?.first().map(Leader::from))
     }
 
@@ -114,7 +114,7 @@ impl Client {
     /// # Cancel safety
     /// Dropping the future has no effect.
     pub async fn observe(&self, name: &str) -> Result<Observer> {
-        keys::check_name(name)?;
+        keys::check_stored_name(name)?;
         let view = PrefixView::open(self, keys::prefix(name)).await?;
         let mut observer = Observer { view, last: None, ready: VecDeque::new() };
         let is_first_event = true;

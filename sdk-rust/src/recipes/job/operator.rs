@@ -5,7 +5,7 @@ use crate::client::Client;
 use crate::error::{Error, ErrorKind, Result};
 use crate::kv::{Compare, Delete, Get, Keys, Order, Put, SortBy, Txn};
 use crate::recipes::catalog::RecipeKind;
-use crate::recipes::keys::check_name;
+use crate::recipes::keys::check_stored_name;
 
 /// The state of a job.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,7 +39,7 @@ impl Client {
     /// # Cancel safety
     /// Dropping the future has no effect.
     pub async fn job_status(&self, name: &str) -> Result<Option<JobStatus>> {
-        check_name(name)?;
+        check_stored_name(name)?;
         let keys = JobKeys::of(name);
         let [last, runner, earlier, members, paused, requested] = self
             .get_together([

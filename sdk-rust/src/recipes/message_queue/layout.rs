@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::Result;
 use crate::kv::{Get, KeyValue, Put};
-use crate::recipes::keys::check_name;
+use crate::recipes::keys::check_stored_name;
 
 /// A prefix whose keys end with the id of a message.
 #[derive(Clone, Debug)]
@@ -48,7 +48,7 @@ pub(super) struct QueueKeys {
 
 impl QueueKeys {
     pub fn of(name: &str) -> Result<Self> {
-        check_name(name)?;
+        check_stored_name(name)?;
         let folder = |folder| Folder(format!("{name}/{folder}/"));
         Ok(Self {
             name: name.to_owned(),

@@ -115,6 +115,7 @@ impl Client {
     /// # Cancel safety
     /// If the future is dropped, the change may or may not be applied.
     pub async fn enqueue(&self, name: &str, value: impl AsRef<[u8]>) -> Result<()> {
+        super::keys::check_name(name)?;
         let put = self.put(QueueKeys::of(name)?.items.key(&layout::new_id()), value);
         let (stored, ()) = futures_util::future::join(put, catalog::record_queue(self, name)).await;
         stored.map(drop)

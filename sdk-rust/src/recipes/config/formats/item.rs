@@ -235,13 +235,24 @@ fn toml_table(table: &DeTable<'_>, text: &str, reading: Reading) -> Result<Value
         .collect()
 }
 
+/// Returns a parsed string with the line breaks of Unix. The library keeps those of the file, and escapes must stay.
+pub(crate) fn toml_string(parsed: &str, written: &str) -> String {
+    if written.contains("\r\n")
+        && let Ok(value) = DeValue::parse(&written.replace("\r\n", "\n"))
+        && let DeValue::String(string) = value.get_ref()
+    {
+        return string.to_string();
+    }
+    parsed.to_owned()
+}
+
 /// Converts a value of the document `text`. A date becomes its written text.
 fn toml_value(value: &Spanned<DeValue<'_>>, text: &str, reading: Reading) -> Result<Value, String> {
     let written = text.get(value.span()).unwrap_or_default();
     let number = match value.get_ref() {
         DeValue::Table(table) => return toml_table(table, text, reading),
         DeValue::Array(list) => return list.iter().map(|value| toml_value(value, text, reading)).collect(),
-        DeValue::String(string) => return Ok(string.to_string().into()),
+        DeValue::String(string) => return Ok(toml_string(string, written).into()),
         DeValue::Boolean(flag) => return Ok((*flag).into()),
         DeValue::Datetime(_) => return Ok(written.into()),
         DeValue::Integer(integer) => scalars::integer(integer.as_str(), integer.radix()),
@@ -263,11 +274,21 @@ pub(crate) fn suffix(path: &str) -> String {
     path.rsplit_once('.').map_or("", |(_, suffix)| suffix).to_ascii_lowercase()
 }
 
-/// Drops the line break with which `echo` and editors end a single line.
-pub(crate) fn without_line_end(text: &str) -> &str {
-    let mut lines = text.lines();
-    match (lines.next(), lines.next()) {
-        (Some(only_line), None) => only_line,
+/// Drops what `echo` and editors leave around a plain value: the blank lines around a single line, and the blanks
+/// around a number or a boolean.
+pub(crate) fn without_padding(text: &str) -> &str {
+    let trimmed = text.trim_ascii();
+    if [Reading::Default, Reading::Alternative]
+        .iter()
+        .any(|reading| !scalars::plain(trimmed, *reading).is_string())
+    {
+        return trimmed;
+    }
+
+    let mut filled = text.lines().filter(|line| !line.trim_ascii().is_empty());
+    match (filled.next(), filled.next()) {
+        (Some(only), None) => only,
+        (None, _) if text.lines().count() == 1 => text.lines().next().unwrap_or(text),
         _ => text,
     }
 }
@@ -280,7 +301,7 @@ pub(crate) fn parse(path: &str, bytes: &[u8], reading: Reading) -> Result<Item> 
     }
 
     let whole = std::str::from_utf8(bytes).map_err(|error| {
-        refuse(format!("item is not UTF-8, convert it as with `iconv -f latin1 -t utf-8`: {error}"))
+        refuse(format!("item is not UTF-8, save it as UTF-8 and publish it again: {error}"))
     })?;
     // Some editors write a byte order mark, which is not part of the text.
     let text = whole.strip_prefix('\u{feff}').unwrap_or(whole);
@@ -299,7 +320,7 @@ pub(crate) fn parse(path: &str, bytes: &[u8], reading: Reading) -> Result<Item> 
         "txt" => Ok(single(whole.into())),
         _ => {
             place = path;
-            Ok(single(scalars::plain(without_line_end(text), reading)))
+            Ok(single(scalars::plain(without_padding(text), reading)))
         }
     };
     let contents = contents.map_err(refuse)?;
@@ -370,6 +391,26 @@ mod tests {
         assert!(read("a.yaml", "a: !include b.yaml").unwrap_err().message().contains("tag=!include"));
         for text in ["a: !x [1]", "!x {a: 1}", "!x a: 1", "a: !!python/name:os.system"] {
             assert!(read("a.yaml", text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_value_is_the_same_with_any_line_ends_and_blank_lines() {
+        for (path, text, value) in [
+            ("a", "\nfalse \n\n", json!(false)),
+            ("a", " a, \n \n\n", json!(" a, ")),
+            (
+                "a.toml",
+                "a = \"\"\"\nx\ny\\r\\n\"\"\"\nb = '''x\ny'''\n",
+                json!({"a": "x\ny\r\n", "b": "x\ny"}),
+            ),
+            ("a.env", "A=\"x\ny\"\nB='x\ny'\n", json!({"A": "x\ny", "B": "x\ny"})),
+            ("a.yaml", "a: |\n  x\n  y\n", json!({"a": "x\ny\n"})),
+            ("a.properties", "a=x\\\n  y\n", json!({"a": "xy"})),
+        ] {
+            for line_end in ["\n", "\r\n"] {
+                assert_eq!(read(path, &text.replace('\n', line_end)).unwrap(), value, "{path} {line_end:?}");
+            }
         }
     }
 

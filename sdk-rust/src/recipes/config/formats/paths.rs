@@ -445,7 +445,7 @@ impl Edit {
             None => edit::remove(&self.item, bytes, &self.position),
             Some(value) => {
                 let text = str::from_utf8(value).map_err(|_| refuse("value is not UTF-8, convert it"))?;
-                edit::set(&self.item, bytes, &self.position, item::without_line_end(text))
+                edit::set(&self.item, bytes, &self.position, item::without_padding(text))
             }
         };
         edited.ok_or_else(|| {

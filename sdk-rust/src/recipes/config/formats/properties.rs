@@ -380,11 +380,13 @@ fn variable(text: &str, reading: Reading) -> Option<(&str, Value, &str)> {
     }
 
     let (value, after) = match rest.trim_start_matches(BLANKS).split_at_checked(1) {
-        Some(("'", quoted)) => quoted.split_once('\'').map(|(value, after)| (value.into(), after))?,
+        Some(("'", quoted)) => {
+            quoted.split_once('\'').map(|(value, after)| (value.replace("\r\n", "\n").into(), after))?
+        }
         Some(("\"", quoted)) => {
             let end = find_unescaped(quoted, "\"")?;
             // Split at escaped backslashes first, so that `\\n` does not become a line break.
-            let unescape = |part: &str| part.replace("\\n", "\n").replace("\\\"", "\"");
+            let unescape = |part: &str| part.replace("\r\n", "\n").replace("\\n", "\n").replace("\\\"", "\"");
             let parts: Vec<_> = quoted[..end].split("\\\\").map(unescape).collect();
             (parts.join("\\").into(), &quoted[end + 1..])
         }

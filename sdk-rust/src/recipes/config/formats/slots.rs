@@ -224,7 +224,8 @@ fn toml_slots(text: &str) -> Option<Vec<Slot>> {
             DeValue::Table(table) => pending.extend(table.iter().map(|(key, node)| (key.span().start, node))),
             DeValue::Array(list) => pending.extend(list.iter().map(|node| (node.span().start, node))),
             DeValue::String(string) => {
-                slots.push(Slot { entry_start, span, value: Scalar::text(string.to_string()) })
+                let value = Scalar::text(item::toml_string(string, text.get(span.clone())?));
+                slots.push(Slot { entry_start, span, value });
             }
             other => {
                 // Readers receive a date as its text.

@@ -10,10 +10,10 @@ use super::removal::{Eviction, exceeds_quota};
 use crate::backoff::Backoff;
 use crate::error::{Error, ErrorKind, Result};
 use crate::kv::{Compare, Delete, Get, Is, KeyValue, Keys, Op, Put, Txn};
-use crate::recipes::config::formats::item;
 use crate::recipes::config::formats::limits::CHANGE_BYTES_MAX;
 use crate::recipes::config::formats::paths::Lookup;
 use crate::recipes::config::formats::tree::{self, Changes, Items};
+use crate::recipes::config::formats::{invisible, item};
 use crate::recipes::config::namespace::{
     Config, HEAD, RECIPIENTS, RECORDS, SCHEMA, STAGED, VALUES, items_prefix,
 };
@@ -25,7 +25,8 @@ use crate::recipes::config::secrets::cipher::{Keyring, Recipients, is_ciphertext
 use crate::recipes::config::secrets::encryption::{self, Encryption};
 use crate::recipes::config::secrets::keys::KeyOptions;
 use crate::recipes::config::secrets::masking::{ItemChange, Secrets};
-use crate::recipes::config::secrets::{misplaced, schema};
+use crate::recipes::config::secrets::misplaced::{self, Misplaced};
+use crate::recipes::config::secrets::schema;
 use crate::recipes::keys::check_new_name;
 use crate::{environment, runtime};
 
@@ -363,7 +364,13 @@ impl Publish {
     /// A value is edited within the item that holds it, and the rest of that item stays as it is, including concurrent
     /// edits of other values. A new value becomes an item of its own, such as `db/pool_size`.
     pub fn set(self, path: impl Into<String>, value: impl AsRef<[u8]>) -> Self {
-        self.change(path.into(), Some(Bytes::copy_from_slice(value.as_ref())))
+        let bytes = value.as_ref();
+        // Readers expect UTF-8. The parser refuses whatever is no text.
+        let converted = str::from_utf8(bytes).err().and_then(|_| folkmoot_text::decode(bytes).ok());
+        self.change(
+            path.into(),
+            Some(Bytes::copy_from_slice(converted.as_deref().map_or(bytes, str::as_bytes))),
+        )
     }
 
     /// Removes an item, or the single value at a dotted path.
@@ -409,7 +416,8 @@ impl Publish {
 
     /// Changes the [schema](Config::set_schema) together with the items.
     pub fn schema(mut self, schema: Option<&str>) -> Self {
-        self.schema = Some(schema.map(|text| Bytes::copy_from_slice(text.as_bytes())));
+        self.schema =
+            Some(schema.map(|text| folkmoot_text::decode_lossy(text.as_bytes()).into_owned().into()));
         self
     }
 
@@ -417,7 +425,7 @@ impl Publish {
     /// list, they are stored in the clear again.
     ///
     /// Secrets that are already encrypted need the [key](Config::age_key_file), unless this publication replaces them.
-    /// Earlier releases keep their secrets as they are, until [`Config::purge`].
+    /// Earlier releases lose the secrets that they hold in the clear, and keep their ciphertexts until [`Config::purge`].
     pub fn recipients(mut self, recipients: impl IntoIterator<Item = impl AsRef<str>>) -> Self {
         self.recipients = Some(Recipients::parse(recipients));
         self
@@ -549,6 +557,7 @@ impl Publish {
                 break;
             }
             let Some((plan, secrets)) = self.prepare(&snapshot).await? else {
+                Box::pin(self.purge_plaintext(&snapshot)).await;
                 return Ok((snapshot.revision, None));
             };
 
@@ -556,6 +565,7 @@ impl Publish {
                 if let Err(error) = config.delete_expired(&snapshot).await {
                     tracing::debug!(%error, "old releases remain until the next publication");
                 }
+                Box::pin(self.purge_plaintext(&snapshot)).await;
                 return Ok((snapshot.head_revision, Some(snapshot.release(snapshot.ledger.last()))));
             }
 
@@ -641,9 +651,7 @@ impl Publish {
 
     /// Returns the secrets before and after this publication. Each result has its own budget of work.
     fn secrets(&self, snapshot: &Snapshot) -> Secrets {
-        snapshot
-            .secrets(self.schema.as_ref().and_then(Option::as_ref))
-            .strict(self.recipients_after(snapshot).is_some())
+        snapshot.secrets(self.schema.as_ref().and_then(Option::as_ref))
     }
 
     fn new_recipients(&self) -> Option<&Recipients> {
@@ -763,27 +771,48 @@ impl Publish {
                 "secrets of the release were purged, the rollback keeps the current ones"
             );
         }
-        self.warn_of_misplaced_secrets(snapshot, &plan);
+        self.check_misplaced_secrets(snapshot, &plan)?;
         Ok(Some((plan, secrets)))
     }
 
-    /// Warns of new values that are named like a secret, but aren't one. A new schema or new recipients check all values.
-    fn warn_of_misplaced_secrets(&self, snapshot: &Snapshot, plan: &Plan) {
-        let Some(schema) = self.schema_after(snapshot) else { return };
+    /// Looks for new values that are named like a secret, but aren't one. A new schema or new recipients check all
+    /// values. With recipients, a change fails unless the value may be meant to be public.
+    fn check_misplaced_secrets(&self, snapshot: &Snapshot, plan: &Plan) -> Result<()> {
+        const WHY: &str = "value is named like a secret, but the schema doesn't mark this path, so it would be stored \
+                           in the clear; mark it, or to put a file at the root, name it _ as in _.yaml";
+        let Some(schema) = self.schema_after(snapshot) else { return Ok(()) };
         let checks_all = snapshot.schema.as_ref() != Some(schema) || self.changes_recipients(snapshot);
         let checked = if checks_all { &Items::new() } else { &snapshot.items };
+        let is_strict = matches!(self.action, Action::Change) && self.recipients_after(snapshot).is_some();
 
-        for (item, path) in misplaced::find(schema, &self.secrets(snapshot), &plan.items, checked) {
-            tracing::warn!(
-                item,
-                path,
-                "value is named like a secret, but the schema doesn't mark this path, so it is stored in the clear; \
-                 mark it, or to put a file at the root, name it _ as in _.yaml"
-            );
+        let found = misplaced::find(schema, &self.secrets(snapshot), &plan.items, checked);
+        for Misplaced { may_be_public, item, path } in found {
+            if is_strict && !may_be_public {
+                let text = format!(
+                    "{WHY}; if it's public, list it in the schema's properties item={item:?} path={path:?}"
+                );
+                return Err(Error::new(ErrorKind::InvalidConfig, text));
+            }
+            tracing::warn!(item, path, "{}", WHY.replace("would be", "is"));
+        }
+        Ok(())
+    }
+
+    /// Removes the secrets that earlier releases hold in the clear, once this publication has put them under encryption.
+    ///
+    /// The publication has succeeded, so a failure is only logged. Setting the recipients again repeats this step.
+    async fn purge_plaintext(&self, before: &Snapshot) {
+        let may_add_secrets =
+            self.recipients.is_some() || self.schema_after(before) != before.schema.as_ref();
+        if may_add_secrets
+            && self.recipients_after(before).is_some()
+            && let Err(error) = self.config.purge_where(|leaf| !is_ciphertext(&leaf.text)).await
+        {
+            tracing::warn!(%error, "earlier releases may still have secrets in the clear, run `config purge`");
         }
     }
 
-    /// Checks the names that the plan creates. A rollback or a promotion only repeats names of earlier releases.
+    /// Checks the names and the keys that the plan creates. A rollback or a promotion only repeats names of earlier releases.
     fn check_new_names(&self, snapshot: &Snapshot, plan: &Plan) -> Result<()> {
         if !matches!(self.action, Action::Change) {
             return Ok(());
@@ -792,6 +821,11 @@ impl Publish {
             check_new_name("namespace", &self.config.namespace)?;
         }
 
+        for (path, value) in
+            plan.items.iter().filter(|(path, value)| snapshot.items.get(*path) != Some(*value))
+        {
+            invisible::check(path, value)?;
+        }
         let mut new_items = plan.items.keys().filter(|path| !snapshot.items.contains_key(*path));
         new_items.try_for_each(|path| check_new_name("item", path))
     }
@@ -1052,8 +1086,7 @@ impl Publish {
 
         snapshot.secrets(schema).check_unmasked(&changes)?;
         let old_and_new_schema = snapshot.schema.iter().chain(self.schema.iter().flatten());
-        let secrets = Secrets::new(old_and_new_schema, BTreeSet::new())
-            .strict(self.recipients_after(snapshot).is_some());
+        let secrets = Secrets::new(old_and_new_schema, BTreeSet::new());
         Ok(secrets.places(snapshot.items.iter().chain(&plan.items)))
     }
 

@@ -65,7 +65,7 @@ impl InUse {
     fn of(snapshot: &Snapshot) -> Result<Self> {
         let mut in_use = Self::default();
         for items in [&snapshot.items, &snapshot.items_with_staged()] {
-            let secrets = snapshot.secrets(None).strict(true);
+            let secrets = snapshot.secrets(None);
             for (path, value) in items {
                 in_use.items.insert((path.clone(), ledger::digest(value)));
                 for leaf in secrets.leaves(path, value)? {
@@ -94,11 +94,16 @@ impl Config {
     /// # Cancel safety
     /// Each release is purged as a whole or not at all. Another call completes the work.
     pub async fn purge(&self) -> Result<Purge> {
+        self.purge_where(|_| true).await
+    }
+
+    /// Like [`Config::purge`], for only some of the replaced secrets.
+    pub(super) async fn purge_where(&self, is_selected: fn(&Leaf) -> bool) -> Result<Purge> {
         let snapshot = self.existing_snapshot().await?;
         // An expired release may still be stored, so its marks count too.
         let known: BTreeSet<_> =
             snapshot.ledger.0.values().flat_map(|record| record.secrets.clone()).collect();
-        let secrets = || Secrets::new(&snapshot.schema, known.clone()).strict(true);
+        let secrets = || Secrets::new(&snapshot.schema, known.clone());
         if secrets().is_empty() {
             return Err(
                 self.refusal("no value is a secret, mark it with \"writeOnly\": true in the schema first")
@@ -109,7 +114,9 @@ impl Config {
         let unencrypted = in_use.unencrypted.iter().cloned().collect();
         let mut purge = Purge { releases: Vec::new(), revision: snapshot.revision, unencrypted };
         for &number in snapshot.ledger.0.keys() {
-            if let Some(revision) = self.purge_release(&snapshot, number, &secrets(), &in_use).await? {
+            if let Some(revision) =
+                self.purge_release(&snapshot, number, &secrets(), &in_use, is_selected).await?
+            {
                 purge.releases.push(number);
                 purge.revision = revision;
             }
@@ -132,6 +139,7 @@ impl Config {
         number: i64,
         secrets: &Secrets,
         in_use: &InUse,
+        is_selected: fn(&Leaf) -> bool,
     ) -> Result<Option<i64>> {
         let record_key = self.numbered_key(RECORDS, number)?;
         let values_key = self.numbered_key(VALUES, number)?;
@@ -140,8 +148,9 @@ impl Config {
 
         let old = &snapshot.ledger.0[&number];
         let mut record = old.clone();
-        let is_replaced =
-            |leaf: &Leaf| !in_use.secrets.contains(&(leaf.place.pointer.clone(), leaf.text.clone()));
+        let is_replaced = |leaf: &Leaf| {
+            is_selected(leaf) && !in_use.secrets.contains(&(leaf.place.pointer.clone(), leaf.text.clone()))
+        };
         for (path, digest) in &old.changes {
             let Some(digest) = digest else { continue };
             if in_use.items.contains(&(path.clone(), digest.clone())) {

@@ -169,7 +169,6 @@ impl Snapshot {
     /// Returns the secrets of the stored schema, of `new_schema`, and of the kept releases.
     pub fn secrets(&self, new_schema: Option<&Bytes>) -> Secrets {
         Secrets::new(self.schema.iter().chain(new_schema), self.secret_places().collect())
-            .strict(self.recipients.is_some())
     }
 
     /// Returns the JSON pointers that the kept releases have recorded as secrets, and those of the ciphertexts in use.
@@ -357,7 +356,6 @@ impl Config {
         } else {
             let places = old.secret_places().chain(new.secret_places());
             Secrets::new(old.schema.iter().chain(&new.schema), places.collect())
-                .strict(old.recipients.is_some() || new.recipients.is_some())
         };
         Ok(item_changes(&old.items, &new.items, &secrets))
     }

@@ -9,7 +9,7 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::io::{self, Read as _, Write as _};
+use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
 use age::secrecy::ExposeSecret as _;
@@ -214,7 +214,7 @@ pub(crate) fn read_key_file(path: &Path) -> io::Result<String> {
             "expected a regular file of at most {KEY_FILE_BYTES_MAX} bytes"
         )));
     }
-    io::read_to_string(fs::File::open(path)?.take(KEY_FILE_BYTES_MAX))
+    folkmoot_text::read_file(path, KEY_FILE_BYTES_MAX as usize)
 }
 
 /// The private keys of one process.

@@ -330,7 +330,7 @@ pub fn check_round_trip(
     recipient: &str,
 ) -> Result<Bytes> {
     let schema = Bytes::from_static(br#"{"properties": {"secret": {"writeOnly": true}}}"#);
-    let secrets = Secrets::new([&schema], BTreeSet::new()).strict(true);
+    let secrets = Secrets::new([&schema], BTreeSet::new());
     let recipients = &Recipients::parse([recipient])?;
     let keyring = &Keyring::load(Some(&key_file.to_owned()));
 

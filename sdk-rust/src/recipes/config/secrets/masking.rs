@@ -23,7 +23,7 @@ const CHANGED: &str = "*** (changed)";
 /// A name with more levels is hidden without a look at the schema.
 const LEVELS_MAX: usize = 128;
 
-/// Replaces the secrets of a namespace by `***`, for one output. The default hides nothing.
+/// Replaces the secrets of a namespace by `***`, in all their spellings, for one output. The default hides nothing.
 #[derive(Debug, Default)]
 pub struct Secrets {
     /// The schemas that mark any secret; `None` for one that cannot be read.
@@ -32,8 +32,6 @@ pub struct Secrets {
     known: BTreeSet<String>,
     /// The [`uniform`] names of those.
     known_names: BTreeSet<String>,
-    /// Whether all [`Spellings`] and aliases of a secret count, as they do in a namespace with recipients.
-    is_strict: bool,
     walk: Mutex<Walk>,
 }
 
@@ -224,10 +222,12 @@ impl Secrets {
         }
     }
 
-    /// Applies the wider rules of a namespace with recipients, or of a purge.
-    pub(crate) fn strict(mut self, is_strict: bool) -> Self {
-        self.is_strict |= is_strict;
-        self
+    /// Returns the secrets that `items` show by themselves, which are the encrypted ones.
+    #[doc(hidden)]
+    pub fn of_ciphertexts(items: &[(String, Bytes)]) -> Self {
+        let places =
+            items.iter().flat_map(|(path, value)| encryption::ciphertexts(path, Some(value)).into_keys());
+        Self::new([], places.map(|place| place.pointer).collect())
     }
 
     /// Returns a test of whether a pointer spells a marked name. Its result is `None` if a schema cannot be evaluated.
@@ -288,7 +288,7 @@ impl Secrets {
 
             // A single value also stands for the elements of a list, which Spring reads from `a,b`.
             let is_single = !value.is_object() && !value.is_array() && !value.is_null();
-            if self.is_strict && is_single && spells_secret(&format!("{at}/0"))? {
+            if is_single && spells_secret(&format!("{at}/0"))? {
                 found.insert(at);
                 continue;
             }
@@ -354,7 +354,7 @@ impl Secrets {
         }
 
         // A mask in the text also reaches the aliases of a secret.
-        let item = if self.is_strict && is_yaml(path) && value.contains(&b'&') {
+        let item = if is_yaml(path) && value.contains(&b'&') {
             let masked = encryption::masked(path, &Bytes::copy_from_slice(value), self, |_| true);
             masked.and_then(|masked| Placed::new(path, &masked))
         } else {

@@ -127,22 +127,24 @@ public final class ConfigBuilder<T> {
                 List.copyOf(profiles), asSpringProperties, asWritten, ageKeyFile);
         // Spring has its own rules for octal numbers.
         Decoder<T> reading = asSpringProperties ? decoder : new OctalDecoder<>(decoder, asWritten);
-        long check = register(reading, validator);
-        Long onChange = listener == null ? null : register(reading, listener);
+        long check = register(reading, validator, true);
+        Long onChange = listener == null ? null : register(reading, listener, false);
         return Calls.start(
                 call -> handle.openReader(call, options, check, onChange),
                 (NativeConfigReader reader) -> new ConfigWatch<>(reader, reading, onChange != null));
     }
 
-    private long register(Decoder<T> decoder, BiConsumer<T, T> callback) {
-        return Calls.callback((Candidate candidate) -> check(candidate, decoder, callback));
+    private long register(Decoder<T> decoder, BiConsumer<T, T> callback, boolean isFirstCheck) {
+        return Calls.callback((Candidate candidate) -> check(candidate, decoder, callback, isFirstCheck));
     }
 
-    private void check(Candidate candidate, Decoder<T> decoder, BiConsumer<T, T> callback) {
+    private void check(Candidate candidate, Decoder<T> decoder, BiConsumer<T, T> callback, boolean isFirstCheck) {
         Consumer<String> refuse = candidate::misfit;
         try {
             T value = Objects.requireNonNull(decoder.decode(candidate.newJson()), "decoder returned null");
-            candidate.setUnused(decoder.unused(candidate.newJson()));
+            if (isFirstCheck) {
+                candidate.setUnused(decoder.unused(candidate.newJson()));
+            }
             if (decoder instanceof OctalDecoder<T> octal) {
                 octal.checkLeadingZeros(candidate.newJson());
             }

@@ -1,5 +1,6 @@
 package io.folkmoot;
 
+import java.lang.System.Logger.Level;
 import java.util.List;
 
 /**
@@ -10,8 +11,16 @@ import java.util.List;
 public interface Decoder<T> {
     T decode(String json) throws Exception;
 
-    /** Returns the dotted paths for which the model has no field, so that a waiting publisher can warn of them. */
+    /**
+     * Returns the dotted paths for which the model has no field, so that a waiting publisher can warn of them. By
+     * default, finds the names at the top level by trial, and logs a warning.
+     */
     default List<String> unused(String json) throws Exception {
-        return List.of();
+        List<String> names = UnusedNames.of(this, json);
+        if (!names.isEmpty()) {
+            String fact = "the model has no field for these items; to put a file at the root, name it _ as in _.yaml";
+            System.getLogger("io.folkmoot").log(Level.WARNING, fact + " unused=" + String.join(",", names));
+        }
+        return names;
     }
 }

@@ -270,4 +270,26 @@ class JavaTest extends WithStore {
             assertEquals(new Login("0123", 0.5), config.current());
         }
     }
+
+    @Test
+    void aDecoderFindsTheNamesThatItsModelIgnores() throws Exception {
+        String json = "{\"user_name\":\"a,}\",\"extra\":{\"a\":[1,{}]},\"rsp\":{\"b\":1},\"application\":2}";
+        for (Class<?> model : List.of(Renamed.class, RenamedRecord.class)) {
+            Decoder<?> decoder = text -> Protocol.getGson().fromJson(text, model);
+            assertEquals(List.of("rsp", "application"), decoder.unused(json));
+        }
+        for (Class<?> model : List.of(Map.class, com.google.gson.JsonObject.class)) {
+            Decoder<?> decoder = text -> Protocol.getGson().fromJson(text, model);
+            assertEquals(List.of(), decoder.unused(json));
+        }
+    }
+
+    static class Renamed {
+        @com.google.gson.annotations.SerializedName("user_name")
+        String login;
+
+        Object extra;
+    }
+
+    record RenamedRecord(@com.google.gson.annotations.SerializedName("user_name") String login, Object extra) {}
 }
