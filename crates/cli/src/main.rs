@@ -31,6 +31,7 @@ mod conventions;
 mod failure;
 mod globals;
 mod help;
+mod input;
 mod instance_id;
 mod named_contexts;
 mod os;

@@ -8,8 +8,8 @@ use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr
 
 use crate::conventions::conventions;
 use crate::failure::{Failure, Result};
-use crate::output;
 use crate::values::boolean;
+use crate::{input, output};
 
 /// Options of commands that set a password.
 #[derive(Args, Default)]
@@ -74,8 +74,7 @@ fn read_line(prompt: &str) -> Result<Option<String>> {
     let echo_guard = EchoGuard::start()?;
     output::prompt(prompt)?;
 
-    let mut line = String::new();
-    let length = io::stdin().read_line(&mut line)?;
+    let line = input::line()?;
     if echo_guard.is_none() && !prompt.is_empty() {
         // Without a terminal, the input's line feed is not echoed, so end the prompt line here.
         output::prompt("\n")?;
@@ -83,7 +82,7 @@ fn read_line(prompt: &str) -> Result<Option<String>> {
 
     let text = line.strip_suffix('\n').unwrap_or(&line);
     let text = text.strip_suffix('\r').unwrap_or(text);
-    Ok((length > 0).then(|| text.to_owned()))
+    Ok((!line.is_empty()).then(|| text.to_owned()))
 }
 
 /// A guard that turns off terminal echo, and restores the saved settings when dropped.

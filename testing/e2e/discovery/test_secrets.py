@@ -397,12 +397,56 @@ def test_cf_24_a_name_that_a_template_computes_from_a_secret_is_not_stored(stage
     assert not has_mark(shop.all_keys())
 
 
-def test_a_publication_warns_of_a_secret_outside_its_marked_place(stage):
-    shop = Shop(stage)
+def test_a_secret_outside_its_marked_place_is_refused_once_there_are_recipients(stage):
+    shop = Shop(stage, is_encrypted=False)
     text = f"db: {{password: {MARK}}}"
     assert "in the clear" not in shop.run("set shop _.yaml", text)
-    warning = shop.run("set shop application.yaml", text)
-    assert "in the clear" in warning and "application/db/password" in warning and MARK not in warning
+    assert "application/db/password" in shop.run("set shop application.yaml", text)
+    assert "application/db/password" in shop.refuses("recipients set shop", shop.key.public)
+
+    shop.run("delete shop application.yaml")
+    shop.run("recipients set shop", shop.key.public)
+    for item, content in ("application.yaml", text), ("_.env", f"dbPassword={MARK}"), ("api_token", MARK):
+        assert "in the clear" in shop.refuses(f"set shop {item}", content)
+    assert MARK not in shop.output
+
+    listed = stage.write("listed.json", {"properties": SCHEMA["properties"] | {"page_token": {}}})
+    shop.run("set shop page_token next --schema", listed)
+
+
+def test_each_spelling_of_a_secret_is_hidden_without_recipients(stage):
+    shop = Shop(stage, is_encrypted=False)
+    shop.run("set shop _.env", f"DB_PASSWORD={MARK}")
+    for command in "get", "get --tree", "diff", "rollback --dry-run":
+        assert "***" in shop.run(f"{command} shop")
+    assert "pass its value" in shop.refuses("set shop _.env DB_PASSWORD=***")
+    assert MARK not in shop.output
+
+
+@pytest.mark.parametrize("is_encrypted", [True, False])
+def test_render_shows_no_secret_and_writes_none_into_a_public_file(stage, is_encrypted):
+    shop = Shop(stage, is_encrypted)
+    shop.run("set shop _.yaml", f"token: {MARK}\nrps: 5")
+    public = Path(stage.write("public", "old"))
+    public.chmod(0o644)
+
+    def render(template, *flags):
+        pair = stage.write("template", "{% set c = config('shop') %}" + template) + f":{public}"
+        command = [*stage.client, "render", "--once", shop.key.flag, pair, *flags]
+        result = subprocess.run(command, capture_output=True, text=True, check=False)
+        return result.stdout if result.returncode == 0 else result.stderr
+
+    assert render("{{ c.rps }} {{ c.token }}", "--dry-run") == "5 ***"
+    assert render("{{ c.token }}", "--dry-run", "--show-secrets") == MARK
+    assert "--show-secrets" in render("{{ c.token.4 }}", "--dry-run")
+    for template in "{{ c.token }}", "{{ c | tojson | b64encode }}", "{{ c.token.4 }}":
+        assert "everyone can read" in render(template)
+    assert public.read_text() == "old"
+
+    render("{{ c.rps }}")
+    assert public.read_text() == "5"
+    render("{{ c.token }}", "--mode=640")
+    assert public.read_text() == MARK
 
 
 def test_cf_24_a_plain_put_and_a_new_mark_are_encrypted_by_their_release(stage):
@@ -431,13 +475,14 @@ def test_cf_25_a_purge_removes_replaced_secrets_and_their_digests_and_keeps_the_
     assert json.loads(shop.run("purge shop -w json"))["unencrypted"] == ["db.yaml", "token"]
     assert "***" in shop.refuses("rollback shop --release=3")
     shop.run("recipients set shop", shop.key.public)
+    assert not has_mark(shop.all_keys())
     replaced = shop.stored("token").encode()
     shop.run("set shop token newer")
     history = shop.run("history shop -w json")
-    assert has_mark(shop.all_keys()) and replaced in shop.all_keys()
+    assert replaced in shop.all_keys()
 
     purge = json.loads(shop.run("purge shop -w json"))
-    assert (purge["releases"], purge["unencrypted"]) == ([2, 4, 5], [])
+    assert (purge["releases"], purge["unencrypted"]) == ([5], [])
     assert not has_mark(shop.all_keys()) and replaced not in shop.all_keys()
     assert shop.run("history shop -w json") == history
     again = shop.run("purge shop")

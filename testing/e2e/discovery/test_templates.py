@@ -105,14 +105,14 @@ def test_a_value_is_printed_as_written_or_named_in_an_error(stage):
         assert name in error_of(stage, "{{ " + expression + " }}")
 
 
-def test_a_value_that_keeps_its_spelling_is_a_string_until_a_filter_converts_it(stage):
+def test_a_value_keeps_its_spelling_and_a_filter_converts_a_text(stage):
     document = "{r: 0.50, z: 0.00, v: 1.1, f: false, n: no, l: [0.50, '0.50', False, 0x10, 01]}"
     stage.cli("config", "set", "c", "_.yaml", document)
     stage.cli("config", "set", "c", "plain", "0.50")
     start = "{% set c = config('c') %}"
     as_json = '[0.50,"0.50",false,16,"01"]'
     cases = {
-        "c.r is string and c.r == '0.50' and c.r != 0.5 and c.v == 1.1": "true",
+        "c.r is float and c.r == '0.50' and c.r == 0.5 and c.r < 0.9 and c.v == 1.1": "true",
         "c.r | float > 0.9 or c.plain | float > 0.9 or env('N') | int > 10 or c.z | bool or c.n | bool": "false",
         "[c.r | float * 2, c.l[3] | int, c.l[4] | int, '0o400' | int]": "[1.0,16,1,256]",
         "['0400' | int(base=8), '0400' | int(0, 10), 'x' | int(default=3)]": "[256,400,3]",
@@ -124,8 +124,9 @@ def test_a_value_that_keeps_its_spelling_is_a_string_until_a_filter_converts_it(
     found = render(stage, start + "{% include 'cases' %}", "--include-dir=parts", N="5")
     assert found.splitlines() == list(cases.values())
 
-    for case, advice in {"'0400' | int": "0o400", "'0400' | float": "0o400", "c.l | max": "float"}.items():
+    for case, advice in {"'0400' | int": "0o400", "c.l | max": "float", "c.plain * 2": "apply int"}.items():
         assert advice in error_of(stage, start + "{{ " + case + " }}")
+    assert (stage.folder / "out").read_text() == found
     assert run(stage, "config", "exec", "c", "--once", "--only=L", "--", "printenv", "L").stdout == as_json + "\n"
 
 

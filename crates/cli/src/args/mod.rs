@@ -96,6 +96,20 @@ mod tests {
     }
 
     #[test]
+    fn the_command_of_each_problem_is_accepted_with_any_name() {
+        use folkmoot_oncall::Subject;
+        use folkmoot_oncall::problems::{Problem, ProblemKind};
+
+        for kind in ProblemKind::ALL {
+            for name in ["a b", "it's \"$HOME\"; `x` \\ #", "-x", "--help", "list", "help", "é*"] {
+                let command = Problem::new(kind, Subject::service(name, name), 0, None, "").command;
+                let words = shlex::split(&command).unwrap();
+                Cli::try_parse_from(&words).unwrap_or_else(|error| panic!("{command}: {error}"));
+            }
+        }
+    }
+
+    #[test]
     fn every_command_shows_examples() {
         fn check(command: &clap::Command) {
             let help = command.get_after_help().map(ToString::to_string).unwrap_or_default();

@@ -3,6 +3,8 @@
 use clap::{Args, Subcommand};
 use serde_json::json;
 
+use folkmoot_text::shell_word;
+
 use crate::failure::{Failure, Result};
 use crate::globals::Globals;
 use crate::named_contexts::{ContextsFile, NamedContext, NamedContexts};
@@ -130,7 +132,8 @@ fn set(contexts: &mut NamedContexts, name: &str, mut new: NamedContext) -> Resul
 fn check_logged_out(name: &str, context: &NamedContext) -> Result<()> {
     match context.login {
         Some(_) => Err(Failure::new(format!(
-            "the context has a login, first run `folkmoot logout --context {name}`"
+            "the context has a login, first run `folkmoot logout --context {}`",
+            shell_word(name)
         ))),
         None => Ok(()),
     }

@@ -1,7 +1,7 @@
 //! Keys: `get`, `put`, `del` and `compact`.
 
 use std::ffi::OsString;
-use std::io::{self, IsTerminal as _, Read as _};
+use std::io::{self, IsTerminal as _};
 use std::os::unix::ffi::OsStrExt as _;
 
 use clap::{Args, ValueEnum};
@@ -13,6 +13,7 @@ use super::history;
 use crate::context::Context;
 use crate::conventions::conventions;
 use crate::failure::{Failure, Result};
+use crate::input;
 use crate::output::plain::Show;
 use crate::output::{fields, json, note, plain};
 use crate::values::lease_id;
@@ -295,10 +296,7 @@ pub fn value_from_stdin(alternatives: &str) -> Result<Vec<u8>> {
         note("reading the value from the terminal; end it with Ctrl-D, or cancel with Ctrl-C");
     }
 
-    let mut value = Vec::new();
-    if !stdin_is_null()? {
-        io::stdin().lock().read_to_end(&mut value)?;
-    }
+    let value = if stdin_is_null()? { Vec::new() } else { input::bytes()? };
     if value.is_empty() {
         return Err(Failure::usage(format!("value missing: pass it {alternatives}; an empty value is ''")));
     }

@@ -5,6 +5,7 @@ use folkmoot_proto::etcdserverpb::{
     Member, MemberAddRequest, MemberListRequest, MemberPromoteRequest, MemberRemoveRequest,
     MemberUpdateRequest, ResponseHeader,
 };
+use folkmoot_text::shell_word;
 
 use super::kv::Consistency;
 use crate::client::split_endpoints;
@@ -229,7 +230,10 @@ fn how_to_start(
             "Start it with an empty data directory, and with its own client URLs:".to_owned(),
             format!(
                 "  folkmoot serve --name {name} --initial-advertise-peer-urls {urls} --listen-peer-urls {urls} \
-                 --initial-cluster {all} --initial-cluster-state existing"
+                 --initial-cluster {all} --initial-cluster-state existing",
+                name = shell_word(name),
+                urls = shell_word(&urls),
+                all = shell_word(&all),
             ),
         ]);
         if let [first, second] = members {
@@ -245,7 +249,12 @@ fn how_to_start(
         }
     }
 
-    // Scripts load these lines into their environment.
+    // Scripts load these lines into their environment, and expect etcdctl's double quotes.
+    let [name, all, urls] = [name, &all, &urls].map(|text| {
+        ["\\", "\"", "$", "`"]
+            .iter()
+            .fold(text.to_owned(), |text, special| text.replace(special, &format!("\\{special}")))
+    });
     lines.extend([
         String::new(),
         format!("ETCD_NAME=\"{name}\""),

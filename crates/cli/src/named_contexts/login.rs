@@ -15,6 +15,7 @@ use folkmoot_client::embedding::PasswordSource;
 use folkmoot_client::{Error, ErrorKind};
 use folkmoot_oidc::{Provider, Tokens};
 use folkmoot_proto::folkmootpb::Issuer;
+use folkmoot_text::shell_word;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
@@ -102,9 +103,13 @@ impl IssuerLogin {
             return Ok(());
         }
         Err(Failure::new(format!(
-            "the cluster's issuer has changed; if you expect that, first run `folkmoot logout --context {context}`; \
+            "the cluster's issuer has changed; if you expect that, first run `folkmoot logout --context {}`; \
              old_url={:?} old_client={:?} new_url={:?} new_client={:?}",
-            self.issuer_url, self.client_id, issuer.url, issuer.client_id
+            shell_word(context),
+            self.issuer_url,
+            self.client_id,
+            issuer.url,
+            issuer.client_id
         )))
     }
 
@@ -255,7 +260,10 @@ impl LoginHandle {
             Error::new(ErrorKind::Unavailable, format!("cannot renew the login: {}", failure.message()))
         };
         let ended = |reason: &str| {
-            let text = format!("login has ended, run `folkmoot login --context {}`: {reason}", self.context);
+            let text = format!(
+                "login has ended, run `folkmoot login --context {}`: {reason}",
+                shell_word(&self.context)
+            );
             Error::new(ErrorKind::AuthFailed, text)
         };
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::fs::{self, DirBuilder, File, TryLockError};
-use std::io::{self, Read as _, Write as _};
+use std::io::{self, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -21,7 +21,7 @@ mod login;
 pub const NAME_VARIABLE: &str = "FOLKMOOT_CONTEXT";
 /// Selects another file.
 pub const PATH_VARIABLE: &str = "FOLKMOOT_CONTEXTS_FILE";
-const FILE_BYTES_MAX: u64 = 16 << 20;
+const FILE_BYTES_MAX: usize = 16 << 20;
 const FILE_MODE: u32 = 0o600;
 /// The read and write permissions of the group and of other accounts.
 const SHARED_MODE_BITS: u32 = 0o066;
@@ -102,15 +102,14 @@ impl ContextsFile {
             return Ok(NamedContexts::default());
         }
 
-        let mut json = Vec::new();
-        let read = File::open(&self.0).and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut json));
-        read.map_err(|error| self.failure("read", error))?;
+        let json =
+            folkmoot_text::read_file(&self.0, FILE_BYTES_MAX).map_err(|error| self.failure("read", error))?;
         // `/dev/null` turns contexts off. An empty file is damaged, because no command writes one.
         if json.is_empty() && !self.0.is_file() {
             return Ok(NamedContexts::default());
         }
         // The parser's text may quote a token.
-        let saved: NamedContexts = serde_json::from_slice(&json).map_err(|error| {
+        let saved: NamedContexts = serde_json::from_str(&json).map_err(|error| {
             self.failure("read", format!("line {} is invalid, correct it or delete the file", error.line()))
         })?;
 
@@ -149,7 +148,7 @@ impl ContextsFile {
 
     fn write(&self, contexts: &NamedContexts) -> io::Result<()> {
         let json = serde_json::to_vec_pretty(contexts)?;
-        if json.len() as u64 > FILE_BYTES_MAX {
+        if json.len() > FILE_BYTES_MAX {
             return Err(io::ErrorKind::FileTooLarge.into());
         }
 

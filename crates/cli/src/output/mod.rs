@@ -4,8 +4,9 @@
 //! follow etcdctl, so existing scripts and habits keep working. `command_line::formats` lists the formats of each
 //! command.
 
-use std::io::{self, Write as _};
+use std::io::{self, IsTerminal as _, Write as _};
 
+use folkmoot_text::for_terminal;
 use serde_json::Value;
 
 use crate::conventions::conventions;
@@ -37,7 +38,8 @@ pub enum Format {
 
 /// Prints a line to standard error.
 pub fn note(text: &str) {
-    stderr::write(format!("{}\n", folkmoot_server::log::redact(text)).as_bytes());
+    let line = format!("{}\n", folkmoot_server::log::redact(text));
+    stderr::write(for_terminal(line.as_bytes()).as_bytes());
 }
 
 /// Prints `fact` about an empty result to standard error, followed by `kind=` and the names that do exist. If `names`
@@ -184,8 +186,14 @@ impl Printer {
 }
 
 /// Writes to standard output. Flushes, so that the reader of a pipe receives the result at once.
-fn write(text: &[u8]) -> Result<()> {
+///
+/// A pipe or a file gets each byte as it is. A terminal gets no control characters, which any client could have stored.
+pub fn write(text: &[u8]) -> Result<()> {
     let mut out = io::stdout().lock();
-    out.write_all(text)?;
+    if out.is_terminal() {
+        out.write_all(for_terminal(text).as_bytes())?;
+    } else {
+        out.write_all(text)?;
+    }
     Ok(out.flush()?)
 }

@@ -15,6 +15,7 @@ use folkmoot_server::config::{Config, ConfigFile, LogFormat};
 use folkmoot_server::log;
 use folkmoot_server::version::ETCD_VERSION;
 use folkmoot_server::{RunError, Server, StartError};
+use folkmoot_text::shell_word;
 
 use crate::conventions::conventions;
 use crate::failure::{EXIT_FAILURE, Failure, Result};
@@ -317,11 +318,11 @@ fn greeting(url: &str, config: &Config, program: &Path) -> String {
     let address = url.strip_prefix("http://").unwrap_or(&url);
     let options = match address {
         "localhost:2379" | "127.0.0.1:2379" => String::new(),
-        _ => format!("--endpoints {address} {}", certificate_options(address, config)),
+        _ => format!("--endpoints {} {}", shell_word(address), certificate_options(address, config)),
     };
 
     let data_dir = std::path::absolute(&config.data_dir);
-    let program = program.display();
+    let program = shell_word(&program.to_string_lossy());
     let data_dir = data_dir.as_deref().map_or("?".into(), Path::to_string_lossy);
     let has_console =
         config.console.is_some() && url.starts_with("http") && config.listen_client_http_urls.is_empty();
@@ -348,7 +349,7 @@ fn certificate_options(url: &str, config: &Config) -> String {
     };
     let client_cert_flags =
         if tls.trusted_ca_file.is_some() { "--cert client.pem --key client.key " } else { "" };
-    format!("--cacert {} {client_cert_flags}", authorities.display())
+    format!("--cacert {} {client_cert_flags}", shell_word(&authorities.to_string_lossy()))
 }
 
 #[cfg(test)]

@@ -80,7 +80,7 @@ impl DiffArgs {
     /// Prints how a file differs from an item, and returns whether they are equal. A missing item differs from every file.
     async fn compare(&self, context: &Context, path: &str, file: &str) -> Result<bool> {
         let store = context.store().await?;
-        let local = content(Path::new(file))?;
+        let local = content(Path::new(file))?.into_bytes();
         let (items, revision) = store.config(&self.namespace).items().await?;
         let stored = items.iter().find(|(known, _)| known == path).map(|(_, value)| &value[..]);
         let mut is_same = stored == Some(&local);

@@ -157,9 +157,14 @@ impl RecipientsCommand {
             Self::Set { namespace, recipients, release } => {
                 let config = release.config(&store, &namespace);
                 let (items, _) = config.items().await?;
+                let was_encrypted = config.recipients().await.is_ok_and(|old| !old.is_empty());
                 release.run(context, &config, config.publish().recipients(recipients)).await?;
-                if !items.is_empty() {
-                    note("earlier releases keep their secrets as they were, `config purge` removes them");
+                if was_encrypted && !items.is_empty() {
+                    note("the old keys still decrypt earlier releases, `config purge` removes their secrets");
+                } else if !items.is_empty() {
+                    note(
+                        "the store's history and backups still have the secrets in the clear, so change them",
+                    );
                 }
                 Ok(())
             }
@@ -191,11 +196,10 @@ fn write_key(path: &Path, key: &str) -> io::Result<()> {
 }
 
 fn secret_from_stdin() -> Result<String> {
-    let text = String::from_utf8(content(Path::new("-"))?)
-        .map_err(|_| Failure::usage("secret is not UTF-8, encode it with base64"))?;
-    let lines: Vec<_> = text.lines().collect();
+    let text = content(Path::new("-"))?;
+    let lines: Vec<_> = text.lines().filter(|line| !line.is_empty()).collect();
     match lines[..] {
-        [] | [""] => Err(Failure::usage("secret is empty, pass it on standard input")),
+        [] => Err(Failure::usage("secret is empty, pass it on standard input")),
         [only] => Ok(only.to_owned()),
         _ => Ok(text.clone()),
     }

@@ -5,13 +5,14 @@ mod diff;
 mod encryption;
 mod environment;
 mod exec;
+mod folder;
 pub mod literals;
 mod publish;
 mod read;
 mod status;
 mod wait;
 
-use std::io::{self, Read as _};
+use std::io::{self};
 use std::path::Path;
 use std::time::Duration;
 
@@ -204,14 +205,23 @@ fn no_item(path: &str) -> Failure {
     Failure::new(format!("no such item or value; path={path:?}"))
 }
 
-/// Reads a file, or standard input if the path is `-`.
-fn content(path: &Path) -> Result<Vec<u8>> {
-    if path == Path::new("-") {
-        let mut content = Vec::new();
-        io::stdin().lock().read_to_end(&mut content)?;
-        return Ok(content);
-    }
-    std::fs::read(path).map_err(|error| Failure::new(format!("{error}; file={}", path.display())))
+/// Reads a text file, or standard input if the path is `-`.
+fn content(path: &Path) -> Result<String> {
+    /// Enough for the largest release in UTF-16.
+    const BYTES_MAX: usize = 2 << 20;
+    let text = if path == Path::new("-") {
+        folkmoot_text::read(io::stdin(), BYTES_MAX)
+    } else {
+        folkmoot_text::read_file(path, BYTES_MAX)
+    };
+    text.map_err(|error| match error.kind() {
+        io::ErrorKind::FileTooLarge => unreadable(path, "too large, a release can change at most 700 KiB"),
+        _ => unreadable(path, error),
+    })
+}
+
+fn unreadable(path: &Path, reason: impl std::fmt::Display) -> Failure {
+    Failure::new(format!("{reason}; file={}", path.display()))
 }
 
 /// Adds the field `value` to a JSON object, or `value_base64` if the value is not UTF-8.

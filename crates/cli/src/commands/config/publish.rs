@@ -1,7 +1,6 @@
 //! The commands that write a release.
 
 use std::path::{Path, PathBuf};
-use std::{fs, io};
 
 use clap::{ArgGroup, Args, Subcommand};
 use folkmoot_client::Client;
@@ -10,15 +9,11 @@ use serde_json::{Value, json};
 
 use super::encryption::{KeyFileArgs, PinArgs};
 use super::wait::WaitArgs;
-use super::{LookupArgs, attribute, content, diff, no_item, status};
+use super::{LookupArgs, attribute, content, diff, folder, no_item, status, unreadable};
 use crate::commands::kv::value_from_stdin;
 use crate::context::Context;
 use crate::failure::{Failure, Result};
 use crate::output::{log_warnings, note, plain};
-
-/// Bounds `config apply` on a wrong folder, or on links that form a cycle.
-const FOLDER_ENTRIES_MAX: usize = 10_000;
-const FOLDER_BYTES_MAX: u64 = 64 << 20;
 
 #[derive(Subcommand)]
 pub(super) enum PublishCommand {
@@ -99,8 +94,9 @@ Examples:
     },
     /// Make a namespace equal to a folder, in one release
     ///
-    /// Each file is an item. Items without a file are deleted. Names that begin with a dot are skipped.
-    /// An unchanged folder makes no release. An encrypted secret stays if it has no file, or is "***".
+    /// Each file is an item. Items without a file are deleted. Hidden files and the leftovers of editors,
+    /// such as db.yaml~, are skipped. An unchanged folder makes no release. An encrypted secret stays if it
+    /// has no file, or is "***".
     #[command(after_help = "\
 Examples:
   folkmoot config apply deploy/gateway --dry-run   checks, and prints the diff
@@ -283,8 +279,11 @@ impl PublishCommand {
                 let (items, revision) = config.items().await?;
                 let revision = file.is_some().then_some(revision);
                 let value = match (value, file) {
-                    (Some(value), _) => value.into_bytes(),
-                    (None, Some(file)) if file == Path::new("-") => value_from_stdin("on standard input")?,
+                    (Some(value), _) => value,
+                    (None, Some(file)) if file == Path::new("-") => {
+                        let bytes = value_from_stdin("on standard input")?;
+                        folkmoot_text::decode(&bytes).map_err(|error| unreadable(&file, error))?.into_owned()
+                    }
                     (None, Some(file)) => content(&file)?,
                     // In a loop of a shell, an empty variable would otherwise publish the rest of the loop's input.
                     (None, None) => {
@@ -323,19 +322,22 @@ impl PublishCommand {
                 release.run(context, &config, publish).await
             }
             Self::Apply { dir, namespace, change } => {
-                let folder_name = folder_name(&dir)?;
+                let folder_name = folder::name(&dir)?;
                 let namespace = namespace.unwrap_or(folder_name);
                 let config = change.release.config(&store, &namespace);
                 let (items, revision) = config.items().await?;
-                let publish = add_folder(config.publish().replace(), &dir)?;
+                let files = folder::read(&dir)?;
 
                 let unencrypted = items.iter().filter(|(path, value)| !Secrets::is_encrypted(path, value));
-                let without_file = unencrypted.filter(|(path, _)| !dir.join(path).is_file()).count();
+                let without_file = unencrypted.filter(|(path, _)| !files.contains_key(path)).count();
                 if without_file > 0 {
                     note(&format!(
                         "the release deletes the items that have no file; namespace={namespace:?} count={without_file}"
                     ));
                 }
+                let publish = files
+                    .into_iter()
+                    .fold(config.publish().replace(), |all, (path, text)| all.set(path, text));
                 change.run(context, &config, publish, Some(revision)).await
             }
             Self::Rollout { namespace, change } => {
@@ -382,7 +384,7 @@ impl PublishCommand {
             }
             Self::Schema(SchemaCommand::Set { namespace, file, release }) => {
                 let config = release.config(&store, &namespace);
-                let schema = schema_in(&file)?;
+                let schema = content(&file)?;
                 release.run(context, &config, config.publish().schema(Some(&schema))).await
             }
             Self::Schema(SchemaCommand::Delete { namespace, release }) => {
@@ -427,7 +429,7 @@ impl ChangeArgs {
         {
             publish = publish.based_on(revision);
         }
-        let schema = self.schema.as_deref().map(schema_in).transpose()?;
+        let schema = self.schema.as_deref().map(content).transpose()?;
         if let Some(schema) = &schema {
             publish = publish.schema(Some(schema));
         }
@@ -506,55 +508,4 @@ async fn refuse_second_rollback(config: &Config) -> Result<()> {
          --release {taken_back} to publish the values that it took back; release={}",
         rollback.number
     )))
-}
-
-fn schema_in(file: &Path) -> Result<String> {
-    String::from_utf8(content(file)?)
-        .map_err(|_| Failure::usage(format!("schema is not UTF-8; file={}", file.display())))
-}
-
-/// Returns the last part of `dir`, or for a path such as `.` the name of the folder that it resolves to. The name of a
-/// link counts, not that of its target.
-fn folder_name(dir: &Path) -> Result<String> {
-    if let Some(name) = dir.file_name() {
-        return Ok(name.display().to_string());
-    }
-    let failed = |error: io::Error| Failure::new(format!("{error}; dir={}", dir.display()));
-    let absolute = dir.canonicalize().map_err(failed)?;
-    Ok(absolute.file_name().unwrap_or_default().display().to_string())
-}
-
-/// Adds each file below `dir` as an item, named by its relative path. Skips names that begin with a dot.
-fn add_folder(mut publish: Publish, dir: &Path) -> Result<Publish> {
-    let mut pending = vec![PathBuf::new()];
-    let mut entries = 0;
-    let mut bytes = 0;
-    while let Some(path) = pending.pop() {
-        let file = dir.join(&path);
-        let refuse = |why: &str| Failure::new(format!("{why}; file={}", file.display()));
-        let failed = |error: io::Error| refuse(&error.to_string());
-
-        let metadata = fs::metadata(&file).map_err(failed)?;
-        entries += 1;
-        bytes += metadata.len();
-        if entries > FOLDER_ENTRIES_MAX || bytes > FOLDER_BYTES_MAX {
-            return Err(refuse("folder is too large for a configuration"));
-        }
-
-        if metadata.is_file() {
-            let item = path.to_str().ok_or_else(|| refuse("name is not UTF-8"))?;
-            publish = publish.set(item, content(&file)?);
-            continue;
-        }
-
-        for entry in fs::read_dir(&file).map_err(failed)? {
-            let name = entry.map_err(failed)?.file_name();
-            if name.as_encoded_bytes().starts_with(b".") {
-                note(&format!("skipped a name that begins with a dot; file={:?}", file.join(name)));
-            } else {
-                pending.push(path.join(name));
-            }
-        }
-    }
-    Ok(publish)
 }

@@ -10,6 +10,7 @@ use folkmoot_client::live_import::{self, Fencing, Follower, GrantedLease, Replic
 use folkmoot_proto::mvccpb::KeyValue;
 use folkmoot_server::etcd::{FENCE, Import, Lease};
 use folkmoot_server::{Config, RestoreChanges, Restored, Source};
+use folkmoot_text::shell_word;
 use futures_util::TryStreamExt as _;
 use tokio::runtime::Handle;
 
@@ -97,7 +98,7 @@ fn restore(
     });
 
     if follower.has_seen_fence() {
-        let undo = format!("folkmoot alarm disarm --endpoints {}", follower.endpoint());
+        let undo = format!("folkmoot alarm disarm --endpoints {}", shell_word(follower.endpoint()));
         note(&format!(
             "etcd is fenced. To stay with etcd, delete all imported directories and run:\n  {undo}"
         ));
@@ -140,7 +141,7 @@ impl Reporter {
             Stage::CaughtUp(revision) => {
                 note(&format!("Caught up with etcd at revision {revision}, with an equal hash."));
                 if self.fencing == Fencing::External {
-                    let command = format!("folkmoot import --from {endpoint} --fence");
+                    let command = format!("folkmoot import --from {} --fence", shell_word(endpoint));
                     note(&format!("Next, once each member has caught up, stop etcd's writes:\n  {command}"));
                 }
             }

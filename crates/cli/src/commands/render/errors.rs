@@ -6,6 +6,8 @@ use std::ops::Range;
 
 use minijinja::{Error, ErrorKind};
 
+use super::limit;
+use super::rewrite::Originals;
 use crate::failure::Failure;
 
 const EXPRESSION_CHARS_MAX: usize = 120;
@@ -28,7 +30,7 @@ pub fn refusal(reason: impl Into<String>) -> Error {
 }
 
 /// Describes an error. `absent` has the keys, namespaces and variables that the template requested in vain.
-pub fn failure(outer: &Error, absent: &[String]) -> Failure {
+pub fn failure(outer: &Error, originals: &Originals, absent: &[String]) -> Failure {
     // An include wraps the error of its file.
     let causes = || std::iter::successors(Some::<&(dyn StdError + 'static)>(outer), |&error| error.source());
     let located =
@@ -40,6 +42,7 @@ pub fn failure(outer: &Error, absent: &[String]) -> Failure {
     let is_about_text =
         is_undefined || matches!(error.kind(), ErrorKind::SyntaxError | ErrorKind::UnknownFunction);
     let reason = match (causes().find(|cause| cause.is::<Refusal>()), error.detail()) {
+        _ if error.kind() == ErrorKind::OutOfFuel => limit::explanation(),
         (Some(refusal), _) => refusal.to_string(),
         (None, Some(detail)) if is_about_text => format!("{}: {detail}", error.kind()),
         _ if error.kind() == ErrorKind::InvalidOperation => {
@@ -53,8 +56,10 @@ pub fn failure(outer: &Error, absent: &[String]) -> Failure {
     let line = error.line().unwrap_or(0);
     let mut message = format!("template failed: {reason}; template={name} line={line}");
 
-    let source = error.template_source().unwrap_or_default();
-    if let Some(expression) = error.range().and_then(|range| expression_at(source, range)) {
+    let original = error.template_source().and_then(|rewritten| originals.of(rewritten));
+    let source = original.as_ref().map_or("", |original| &original.text);
+    let range = error.range().zip(original.as_ref()).map(|(range, original)| original.locate(range));
+    if let Some(expression) = range.and_then(|range| expression_at(source, range)) {
         let expression: String = expression.chars().take(EXPRESSION_CHARS_MAX).collect();
         let _ = write!(message, " expression=`{}`", expression.replace('\n', " "));
     }
@@ -72,7 +77,12 @@ pub fn failure(outer: &Error, absent: &[String]) -> Failure {
 /// Returns the expression at `range`, with the names that lead up to it. In a chain of calls and lookups, the engine's
 /// range covers only the last two links: `("edge").timeout` of `config("edge").timeout`.
 fn expression_at(source: &str, range: Range<usize>) -> Option<&str> {
-    let expression = source.get(range.clone())?;
+    let expression = source.get(range.clone()).filter(|expression| !expression.is_empty())?;
+    let unopened = expression.matches(')').count().saturating_sub(expression.matches('(').count());
+    if unopened > 0 {
+        return source.get(source[..range.start].rmatch_indices('(').nth(unopened - 1)?.0..range.end);
+    }
+
     let begins_with_link = expression.starts_with(['(', '[', '.']);
     if !begins_with_link {
         return Some(expression);
@@ -81,23 +91,4 @@ fn expression_at(source: &str, range: Range<usize>) -> Option<&str> {
     let is_in_dotted_name = |letter: char| letter.is_alphanumeric() || matches!(letter, '_' | '.');
     let start = source[..range.start].trim_end_matches(is_in_dotted_name).len();
     source.get(start..range.end)
-}
-
-#[cfg(test)]
-mod tests {
-    use minijinja::{Environment, Value};
-
-    use super::*;
-
-    #[test]
-    fn a_failed_lookup_is_quoted_with_the_name_of_its_function() {
-        let mut environment = Environment::new();
-        environment.set_debug(true);
-        environment.add_function("config", |_namespace: &str| Value::UNDEFINED);
-
-        let error = environment.render_str(r#"a: {{ config("edge").timeout }}"#, ()).unwrap_err();
-        let failure = failure(&error, &[]);
-        let message = failure.message();
-        assert!(message.contains(r#"expression=`config("edge").timeout`"#), "{message}");
-    }
 }

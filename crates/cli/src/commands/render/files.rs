@@ -19,6 +19,7 @@ use crate::output::note;
 /// A file may contain secrets.
 const MODE_DEFAULT: u32 = 0o600;
 const MODE_BITS: u32 = 0o7777;
+const READABLE_BY_OTHERS: u32 = 0o004;
 /// As in Linux.
 const LINKS_MAX: usize = 40;
 /// Linux's limit for the value of an extended attribute, and for the list of their names.
@@ -126,6 +127,13 @@ impl FileArgs {
             group: owner.group.or(old.map(Metadata::gid)),
             mode: mode & MODE_BITS,
         }
+    }
+
+    /// Returns whether `content` would replace that of a file that everyone can read, without `--mode` asking for that.
+    pub fn would_expose(self, file: &Path, content: &[u8]) -> bool {
+        let is_public =
+            fs::metadata(file).is_ok_and(|old| old.is_file() && old.mode() & READABLE_BY_OTHERS != 0);
+        self.mode.is_none() && is_public && fs::read(file).ok().as_deref() != Some(content)
     }
 
     /// Prepares to write a file. Returns `None` if it already has the content, the owner and the mode.

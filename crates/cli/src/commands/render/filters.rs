@@ -1,208 +1,206 @@
-//! The filters that templates have beyond those of Jinja.
+//! The filters of templates: those of Jinja, with their arguments converted by the rules of the operators, and our own.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD};
 use folkmoot_client::recipes::config::{OCTAL_ADVICE, is_ambiguous_octal, parse_as_written};
-use minijinja::value::{Rest, Serde, ValueKind, ValueOrKwargs};
-use minijinja::{AutoEscape, Environment, Error, State, Value, filters, tests};
+use minijinja::value::{Kwargs, Rest, ValueOrKwargs};
+use minijinja::{AutoEscape, Environment, Error, State, Value};
 
 use super::errors::refusal;
+use super::limit::{count, counted};
+use super::lists;
+use super::operators::{Computed, items, number, sequence, text};
+use super::rewrite::PREFIX;
 use super::values::{
-    check_defined, from_bytes, from_tree, is_literal, to_text, to_yaml, with_marks, written,
+    check_defined, defined, from_bytes, from_tree, meaning, spelled, to_text, to_yaml, with_marks, written,
 };
-use crate::commands::config::literals::{self, unmark_json};
+use crate::commands::config::literals::unmark_json;
 use crate::values::boolean;
 
-/// Converting this many bytes counts as one instruction.
-const BYTES_PER_FUEL: usize = 4;
 /// Parsing one byte counts as this many instructions, because a tree is much larger than its text.
 const FUEL_PER_PARSED_BYTE: u64 = 2;
 
-type Filtered = Result<Value, Error>;
+type Wrapper = fn(&mut State, Call) -> Computed;
 
-/// Adds the filters, and makes the engine print values as they were written.
-pub fn install(environment: &mut Environment<'static>) {
-    environment.set_formatter(|out, state, value| match value.kind() {
-        // In such a block, the engine marks captured texts as safe, which would turn "12" into a number.
-        _ if !matches!(state.auto_escape(), AutoEscape::None) => {
-            Err(refusal("autoescape is not supported, apply the filter escape or tojson to each value"))
-        }
-        // Only an `if` without an `else` arrives here as undefined.
-        ValueKind::Undefined => Ok(()),
-        _ => Ok(out.write_str(&to_text(value)?)?),
-    });
+/// Jinja's filters, with the functions that call them. A template can't reach one that is missing here.
+const WRAPPERS: [(&[&str], Wrapper); 16] = [
+    (&["upper", "lower", "title", "capitalize", "escape", "e", "safe", "lines", "indent"], |state, call| {
+        call.apply_to(state, 1, text)
+    }),
+    (&["trim", "split"], |state, call| call.apply_to(state, 2, text)),
+    (&["replace"], |state, call| call.apply_to(state, 3, text)),
+    (&["abs", "round"], |state, call| call.apply_to(state, 1, number)),
+    (&["length", "count", "first", "last", "reverse", "list"], |state, call| {
+        call.apply_to(state, 1, sequence)
+    }),
+    (&["items", "batch", "slice"], |state, call| call.apply_to(state, 1, items)),
+    (&["chain", "zip"], |state, call| call.apply_to(state, usize::MAX, items)),
+    (&["default", "d"], |state, call| call.apply(state)),
+    (&["pprint"], |state, call| {
+        call.apply_to(state, 1, |value| check_defined(value).map(|()| value.clone()))
+    }),
+    (&["select", "reject", "selectattr", "rejectattr", "map"], lists::apply_by_name),
+    (&["join", "sum"], lists::combine),
+    (&["sort", "min", "max", "unique", "groupby"], lists::order),
+    (&["dictsort"], lists::sort_pairs),
+    (&["int", "float"], to_number),
+    (&["tojson"], to_json),
+    (&["format"], format),
+];
 
-    environment.add_filter("string", |state: &State, value: &Value| charged(state, to_text(value)?));
-    environment.add_filter("toyaml", |state: &State, value: &Value| charged(state, to_yaml(value)?));
-    environment.add_filter("fromjson", |state: &State, value: &Value| parse(state, "json", value));
-    environment.add_filter("fromyaml", |state: &State, value: &Value| parse(state, "yaml", value));
-    environment.add_filter("b64encode", b64encode);
-    environment.add_filter("b64decode", b64decode);
-    environment.add_filter("bool", to_bool);
-
-    environment.add_filter("tojson", to_json);
-    environment.add_filter("format", format);
-    environment.add_filter("int", to_int);
-
-    prepare_input(environment, "join", Value::from_function(filters::join), items_as_text);
-    prepare_input(environment, "float", Value::from_function(filters::float), number);
-    prepare_input(environment, "min", Value::from_function(filters::min), sortable);
-    prepare_input(environment, "max", Value::from_function(filters::max), sortable);
-    prepare_input(environment, "sort", Value::from_function(filters::sort), sortable);
-    for (name, filter) in [
-        ("trim", Value::from_function(filters::trim)),
-        ("upper", Value::from_function(filters::upper)),
-        ("lower", Value::from_function(filters::lower)),
-        ("split", Value::from_function(filters::split)),
-        ("escape", Value::from_function(filters::escape)),
-        ("e", Value::from_function(filters::escape)),
-    ] {
-        prepare_input(environment, name, filter, text);
-    }
-
-    install_strict_tests(environment);
+/// A call of one of Jinja's filters.
+pub struct Call {
+    /// The filter.
+    pub name: &'static str,
+    /// Its input, and then the arguments without names.
+    pub positional: Vec<Value>,
+    /// The other arguments.
+    pub named: Vec<(String, Value)>,
 }
 
-/// Makes the tests that compare refuse undefined values, or a mistyped name in `selectattr` would select nothing.
-fn install_strict_tests(environment: &mut Environment<'static>) {
-    for (names, test) in [
-        (&["==", "eq", "equalto"][..], tests::is_eq as fn(&Value, &Value) -> bool),
-        (&["!=", "ne"], tests::is_ne),
-        (&["<", "lt", "lessthan"], tests::is_lt),
-        (&["<=", "le"], tests::is_le),
-        (&[">", "gt", "greaterthan"], tests::is_gt),
-        (&[">=", "ge"], tests::is_ge),
-    ] {
-        for &name in names {
-            environment.add_test(name, move |left: &Value, right: &Value| -> Result<bool, Error> {
-                check_defined(left)?;
-                check_defined(right)?;
-                Ok(test(left, right))
-            });
+impl Call {
+    fn new(name: &'static str, mut positional: Vec<Value>) -> Result<Self, Error> {
+        let mut named = Vec::new();
+        if let Some(last) = positional.pop_if(|last| last.is_kwargs()) {
+            let arguments = Kwargs::try_from(last)?;
+            for name in arguments.args() {
+                named.push((name.to_owned(), arguments.peek(name)?));
+            }
+        }
+        Ok(Self { name, positional, named })
+    }
+
+    /// Removes an argument, which has a name or a position.
+    pub fn take(&mut self, name: &str, position: usize) -> Option<Value> {
+        let argument = match self.named.iter().position(|(other, _)| other == name) {
+            Some(index) => self.named.remove(index).1,
+            None => std::mem::replace(self.positional.get_mut(position)?, Value::from(())),
+        };
+        Some(argument).filter(|argument| !argument.is_none())
+    }
+
+    /// Converts a positional argument, if it's present.
+    pub fn convert(
+        &mut self,
+        position: usize,
+        convert: impl FnOnce(&Value) -> Computed,
+    ) -> Result<(), Error> {
+        if let Some(argument) = self.positional.get_mut(position) {
+            *argument = convert(argument)?;
+        }
+        Ok(())
+    }
+
+    /// Calls the filter, and counts the text that it returns.
+    pub fn apply(self, state: &mut State) -> Computed {
+        let Self { name, mut positional, named } = self;
+        if !named.is_empty() {
+            positional.push(Kwargs::from_iter(named).into());
+        }
+        let result = state.apply_filter(name, &positional)?;
+        // Some filters pass their input on, which takes no more memory.
+        let address = |value: &Value| value.as_str().map(str::as_ptr);
+        if positional.first().and_then(address) == address(&result) {
+            Ok(result)
+        } else {
+            counted(state, result)
         }
     }
 
-    environment.add_test("in", |state: &State, value: &Value, container: &Value| {
-        check_defined(value)?;
-        check_defined(container)?;
-        if container.is_none() {
+    /// Converts the first `count` arguments, and calls the filter. All others are options, such as a width.
+    fn apply_to(mut self, state: &mut State, count: usize, convert: fn(&Value) -> Computed) -> Computed {
+        let arguments = self.positional.iter_mut().chain(self.named.iter_mut().map(|(_, value)| value));
+        for (position, argument) in arguments.enumerate() {
+            // A null selects the default of an optional argument, as in `split(none, 1)`.
+            let is_option = position >= count || (position > 0 && self.name == "split" && argument.is_none());
+            *argument = if is_option { meaning(defined(argument)?) } else { convert(argument)? };
+        }
+        self.apply(state)
+    }
+}
+
+/// Adds each filter under the name that a rewritten template calls, and makes the engine print values as written.
+pub fn install(environment: &mut Environment<'static>) {
+    environment.set_formatter(|out, state, value| {
+        if !matches!(state.auto_escape(), AutoEscape::None) {
             return Err(refusal(
-                "test in needs a list, a map or a text, replace a null with default([], true)",
+                "autoescape is not supported, apply the filter escape or tojson to each value",
             ));
         }
-        tests::is_in(state, value, container)
+        // Only an `if` without an `else` arrives here as undefined.
+        let text = if value.is_undefined() { String::new() } else { to_text(value)? };
+        count(state, text.len())?;
+        Ok(out.write_str(&text)?)
     });
+
+    for (names, wrapper) in WRAPPERS {
+        for &name in names {
+            environment.add_filter(
+                format!("{PREFIX}{name}"),
+                move |state: &mut State, all: Rest<ValueOrKwargs>| {
+                    wrapper(state, Call::new(name, all.into_values())?)
+                },
+            );
+        }
+    }
+
+    for (name, filter) in [
+        ("string", (|state, value| counted(state, to_text(value)?)) as fn(&State, &Value) -> Computed),
+        ("toyaml", |state, value| counted(state, to_yaml(value)?)),
+        ("fromjson", |state, value| parse(state, "json", value)),
+        ("fromyaml", |state, value| parse(state, "yaml", value)),
+        ("b64encode", b64encode),
+        ("b64decode", b64decode),
+        ("bool", |_, value| to_bool(value).map(Value::from)),
+    ] {
+        environment.add_filter(format!("{PREFIX}{name}"), filter);
+    }
+    environment.add_filter(format!("{PREFIX}attr"), super::operators::item);
 }
 
 /// The filter `tojson`. Marks carry the literals through the engine's serializer, so that they print without quotes.
-fn to_json(state: &mut State, value: &Value, options: Rest<ValueOrKwargs>) -> Filtered {
-    check_defined(value)?;
-    let mut arguments = options.into_values();
-    arguments.insert(0, with_marks(value)?);
-    let json = Value::from_function(filters::tojson).call(state, &arguments)?;
-    charged(state, unmark_json(&json.to_string()))
+fn to_json(state: &mut State, call: Call) -> Computed {
+    let json = call.apply_to(state, 1, |value| check_defined(value).and_then(|()| with_marks(value)))?;
+    Ok(unmark_json(&json.to_string()).into())
 }
 
-/// The filter `format`. Booleans and none become text first: Jinja's own filter would print `False` and `None`.
-fn format(state: &mut State, arguments: Rest<ValueOrKwargs>) -> Filtered {
-    let mut arguments = arguments.into_values();
-    for argument in &mut arguments {
-        check_defined(argument)?;
-        if matches!(argument.kind(), ValueKind::Bool | ValueKind::None) {
-            *argument = text(argument)?;
-        }
+/// The filter `format`. `%s` prints a value as written, and all other conversions take a number.
+fn format(state: &mut State, mut call: Call) -> Computed {
+    call.convert(0, text)?;
+    let pattern = call.positional[0].to_string().replace("%%", "");
+    // With names, as in `%(port)s`, the only argument is a map.
+    let conversions = pattern.split('%').skip(1).take_while(|conversion| !conversion.starts_with('('));
+    for (conversion, position) in conversions.zip(1..) {
+        let letter = conversion.chars().find(char::is_ascii_alphabetic);
+        call.convert(position, if matches!(letter, Some('s' | 'c')) { text } else { number })?;
     }
-    Value::from_function(filters::format).call(state, &arguments)
+    call.positional.iter().try_for_each(check_defined)?;
+    call.apply(state)
 }
 
-/// Refuses a list whose numbers the engine would order as texts.
-fn sortable(list: &Value) -> Filtered {
-    let items: Vec<_> = list.try_iter()?.collect();
-    // A literal is a number or a boolean of a document that is kept as text, such as the version `1.10`.
-    let has_number = items.iter().any(|item| item.is_number() || is_literal(item));
-    if has_number && items.iter().any(|item| item.as_str().is_some()) {
-        return Err(refusal(
-            "numbers would be ordered as texts, apply map(\"float\") or map(\"string\") first",
-        ));
-    }
-    Ok(items.into())
-}
-
-/// Replaces a filter of Jinja by one that refuses undefined values, and converts its input first.
-fn prepare_input(
-    environment: &mut Environment<'static>,
-    name: &'static str,
-    filter: Value,
-    convert: fn(&Value) -> Filtered,
-) {
-    environment.add_filter(name, move |state: &mut State, arguments: Rest<ValueOrKwargs>| {
-        let mut arguments = arguments.into_values();
-        arguments.iter().try_for_each(check_defined)?;
-        if let Some(input) = arguments.first_mut() {
-            *input = convert(input)?;
-        }
-
-        let output = filter.call(state, &arguments)?;
-        let output_bytes = output.as_str().map_or(0, str::len);
-        state.consume_fuel((output_bytes / BYTES_PER_FUEL) as u64)?;
-        Ok(output)
-    });
-}
-
-fn items_as_text(list: &Value) -> Filtered {
-    let convert = |item: Value| match item.kind() {
-        // `join` may select an attribute of each item.
-        ValueKind::Map | ValueKind::Seq => Ok(item),
-        _ => to_text(&item).map(Value::from),
+/// The filters `int(default, base)` and `float(default)`. Without a base, they read each spelling, such as `0x1F`.
+fn to_number(state: &mut State, mut call: Call) -> Computed {
+    let has = |name, position| {
+        call.positional.len() > position || call.named.iter().any(|(other, _)| other == name)
     };
-    list.try_iter()?.map(convert).collect()
-}
+    let has_default = has("default", 1);
+    let has_base = has("base", 2);
 
-/// Returns the text that a value prints as.
-fn text(value: &Value) -> Filtered {
-    if value.as_str().is_some() && !is_literal(value) {
-        Ok(value.clone())
-    } else {
-        to_text(value).map(Value::from)
-    }
-}
-
-/// Returns the number or the boolean that a text spells, or else the value itself.
-fn meaning(value: &Value) -> Value {
-    match written(value).and_then(literals::meaning) {
-        Some(meaning) => Serde(meaning).into(),
-        None => value.clone(),
-    }
-}
-
-/// Returns the number that a text spells, or else the value itself. Refuses a text such as `0400`.
-fn number(value: &Value) -> Filtered {
-    if value.as_str().is_some_and(is_ambiguous_octal) {
-        return Err(refusal(format!("{OCTAL_ADVICE}, or apply int(base=8) or int(base=10)")));
-    }
-    let meaning = meaning(value);
-    Ok(if meaning.is_number() || is_literal(value) { meaning } else { value.clone() })
-}
-
-/// The filter `int(default, base)`. Without a base, it reads each spelling of a number, such as `0x1F`.
-fn to_int(state: &mut State, value: &Value, options: Rest<ValueOrKwargs>) -> Filtered {
-    check_defined(value)?;
-    let mut arguments = options.into_values();
-    let names_base = |option: &Value| option.get_attr("base").is_ok_and(|base| !base.is_undefined());
-    let has_base = arguments.len() > 1 || arguments.iter().any(names_base);
-
-    arguments.insert(0, if has_base { value.clone() } else { number(value)? });
-    Value::from_function(filters::int).call(state, &arguments)
-}
-
-/// Counts a text towards the limit of instructions, and returns it.
-fn charged(state: &State, text: String) -> Filtered {
-    state.consume_fuel((text.len() / BYTES_PER_FUEL) as u64)?;
-    Ok(text.into())
+    call.convert(0, |value| match written(defined(value)?) {
+        Some(text) if has_base => Ok(text.into()),
+        Some(text) if is_ambiguous_octal(text) => {
+            Err(refusal(format!("{OCTAL_ADVICE}, or apply int(base=8) or int(base=10)")))
+        }
+        Some(text) => Ok(spelled(text).filter(Value::is_number).unwrap_or_else(|| meaning(value))),
+        // Jinja would make a null 0.
+        None if has_default => Ok(value.clone()),
+        None => number(value),
+    })?;
+    call.apply(state)
 }
 
 /// The filters `fromjson` and `fromyaml`. The size of the document counts towards the limit of instructions.
-fn parse(state: &State, format: &str, value: &Value) -> Filtered {
+fn parse(state: &State, format: &str, value: &Value) -> Computed {
     let text = to_text(value)?;
     let tree = parse_as_written(format, &text)
         .map_err(|error| refusal(format!("invalid {format}: {}", error.message())))?;
@@ -213,25 +211,25 @@ fn parse(state: &State, format: &str, value: &Value) -> Filtered {
     Ok(from_tree(&tree))
 }
 
-fn b64encode(state: &State, value: &Value) -> Filtered {
-    charged(state, STANDARD.encode(to_text(value)?))
+fn b64encode(state: &State, value: &Value) -> Computed {
+    counted(state, STANDARD.encode(to_text(value)?))
 }
 
-fn b64decode(state: &State, value: &Value) -> Filtered {
+fn b64decode(state: &State, value: &Value) -> Computed {
     // The program `base64` breaks its output into lines.
     let text: String = to_text(value)?.split_ascii_whitespace().collect();
     let bytes =
         STANDARD_NO_PAD.decode(text.trim_end_matches('=')).map_err(|_| refusal("value is not base64"))?;
-    charged(state, to_text(&from_bytes(&bytes))?)
+    counted(state, to_text(&from_bytes(&bytes))?)
 }
 
 /// The filter `bool`, which parses a text. Keys and variables are texts, and Jinja's own filter would make `"false"`
 /// true.
 fn to_bool(value: &Value) -> Result<bool, Error> {
-    check_defined(value)?;
-    let value = meaning(value);
-    match value.as_str() {
-        Some(text) => boolean(text).map_err(refusal),
+    match defined(value)?.as_str() {
+        Some(text) => {
+            spelled(text).map_or_else(|| boolean(text).map_err(refusal), |meaning| Ok(meaning.is_true()))
+        }
         None => Ok(value.is_true()),
     }
 }

@@ -8,6 +8,9 @@ use minijinja::Error;
 use super::errors::refusal;
 use crate::failure::{Failure, Result};
 
+/// Size of a template, and of an include.
+pub const TEMPLATE_BYTES_MAX: usize = 4 << 20;
+
 /// The folders of `--include-dir`, without symbolic links.
 pub struct Includes(Vec<PathBuf>);
 
@@ -44,7 +47,7 @@ impl Includes {
             if !self.contains(&path) || !path.is_file() {
                 return Err(refusal("include is not a regular file within --include-dir"));
             }
-            return std::fs::read_to_string(path).map(Some).map_err(unreadable);
+            return folkmoot_text::read_file(path, TEMPLATE_BYTES_MAX).map(Some).map_err(unreadable);
         }
         Ok(None)
     }

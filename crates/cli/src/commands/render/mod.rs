@@ -4,14 +4,20 @@ mod errors;
 mod files;
 mod filters;
 mod includes;
+mod limit;
+mod lists;
+#[cfg(test)]
+mod meaning_tests;
+mod operators;
 mod owner;
+mod predicates;
+mod rewrite;
 mod sources;
 mod templates;
 mod values;
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
-use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -28,7 +34,7 @@ use super::config::{BatchArgs, ReaderArgs};
 use crate::child::{CredentialArgs, Running};
 use crate::context::Context;
 use crate::failure::{Failure, Result};
-use crate::output::{Printer, note};
+use crate::output::{self, Printer, note};
 use crate::signals::StopRequests;
 use crate::values::duration;
 
@@ -74,9 +80,12 @@ pub struct RenderArgs {
     /// Write the files, and exit
     #[arg(long, conflicts_with = "interval")]
     once: bool,
-    /// Print the texts, with any secrets in them, and exit; write no file and run no command
+    /// Print the texts with their secrets hidden, and exit; write no file and run no command
     #[arg(long)]
     dry_run: bool,
+    /// With --dry-run, print the secrets too (experimental)
+    #[arg(long, requires = "dry_run")]
+    show_secrets: bool,
     /// Shortest pause between two updates (experimental)
     #[arg(long, value_name = "DURATION", default_value = "1s", value_parser = duration)]
     interval: Duration,
@@ -137,7 +146,7 @@ impl RenderArgs {
         let mut sources = Sources::new(context.connect.lazy()?, &reader);
 
         let result = if self.dry_run {
-            templates.render(&mut sources).await.and_then(|texts| self.print(context.printer, &texts))
+            self.preview(&templates, &mut sources).await.and_then(|texts| self.print(context.printer, &texts))
         } else {
             self.follow(&templates, &mut sources).await
         };
@@ -193,6 +202,44 @@ impl RenderArgs {
         builder.begin_with_cache().rolling_restart(self.batches.with_times(limit, self.interval))
     }
 
+    /// Returns the texts for `--dry-run`.
+    async fn preview(&self, templates: &Templates, sources: &mut Sources<'_>) -> Result<Vec<String>> {
+        let mut texts = templates.render(sources).await?;
+        if self.show_secrets {
+            return Ok(texts);
+        }
+
+        for (index, (text, (template, _))) in texts.iter_mut().zip(&self.files).enumerate() {
+            let masked = templates.render_masked(index, sources).await?.ok_or_else(|| {
+                let why = "template works, but computes with a secret; pass --show-secrets to print its text";
+                Failure::new(format!("{why}; template={template}"))
+            })?;
+            if masked != *text {
+                note(&format!("secrets are hidden, --show-secrets prints them; template={template}"));
+            }
+            *text = masked;
+        }
+        Ok(texts)
+    }
+
+    /// Fails if a text that depends on a secret would go into a file that everyone can read.
+    async fn check_privacy(
+        &self,
+        templates: &Templates,
+        sources: &mut Sources<'_>,
+        texts: &[String],
+    ) -> Result<()> {
+        for (index, (text, (_, file))) in texts.iter().zip(&self.files).enumerate() {
+            if self.writing.would_expose(file, text.as_bytes())
+                && templates.render_masked(index, sources).await?.as_ref() != Some(text)
+            {
+                let why = "the text has a secret, and everyone can read the file; run `chmod o-r` on it, or set --mode";
+                return Err(Failure::new(format!("{why}; file={}", file.display())));
+            }
+        }
+        Ok(())
+    }
+
     fn print(&self, printer: Printer, texts: &[String]) -> Result<()> {
         if printer.is_json() {
             let files = self.files.iter().map(|(_, file)| file.to_string_lossy());
@@ -201,11 +248,9 @@ impl RenderArgs {
             return printer.print(Vec::new, || documents.collect());
         }
 
-        let mut out = io::stdout().lock();
         for ((_, file), text) in self.files.iter().zip(texts) {
             note(&format!("would write {}", file.display()));
-            out.write_all(text.as_bytes())?;
-            out.flush()?;
+            output::write(text.as_bytes())?;
         }
         Ok(())
     }
@@ -229,6 +274,7 @@ impl RenderArgs {
                     refused.check(&texts)?;
                 }
                 refused = None;
+                self.check_privacy(templates, sources, &texts).await?;
                 let previous = self.replace(&texts, &mut mark).await?;
                 Ok::<_, Failure>((texts, previous))
             };

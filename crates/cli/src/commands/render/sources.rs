@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use folkmoot_client::embedding::{Position, Sightings};
-use folkmoot_client::recipes::config::{ConfigBuilder, ConfigChange, ConfigEvent, ConfigWatch};
+use folkmoot_client::recipes::config::{ConfigBuilder, ConfigChange, ConfigEvent, ConfigWatch, Secrets};
 use folkmoot_client::recipes::registry::{Health, Instance, Layout, ServiceView};
-use folkmoot_client::{Client, Get, KeyValue, Keys, PrefixView, ViewEvent};
+use folkmoot_client::{Client, ErrorKind, Get, KeyValue, Keys, PrefixView, ViewEvent};
 use futures_util::future::{join_all, select_all};
 use minijinja::Value;
 use minijinja::value::Serde;
@@ -66,6 +66,8 @@ struct ConfigFeed {
     is_checking: bool,
     /// Whether a rejected release may get another try.
     may_retry: bool,
+    /// `current` with its secrets hidden, once that was needed.
+    masked: Option<Json>,
 }
 
 struct KeysFeed {
@@ -132,6 +134,27 @@ impl<'a> Sources<'a> {
             return self.registered(source, &layout, service).await;
         }
         self.keys(source).await
+    }
+
+    /// Returns the value of a source with its secrets hidden; `None` if it has none.
+    pub async fn masked(&mut self, source: &Source) -> Result<Option<Value>> {
+        let Some(Feed::Config(feed)) = self.feeds.get_mut(source) else { return Ok(None) };
+        if feed.masked.is_none() {
+            let config = self.store.config(&source.1);
+            let secrets = match config.secrets().await {
+                // A user who may read only the items can't see the schema.
+                Err(error) if error.kind() == ErrorKind::PermissionDenied => {
+                    config.items().await.map(|(items, _)| Secrets::of_ciphertexts(&items))
+                }
+                secrets => secrets,
+            };
+            self.has_failed_read |= secrets.is_err();
+
+            let mut tree = Json::clone(&feed.current.new);
+            secrets?.hide_tree(&mut tree);
+            feed.masked = Some(tree);
+        }
+        Ok(feed.masked.as_ref().filter(|masked| **masked != *feed.current.new).map(from_tree))
     }
 
     /// Returns the value of a key, or the values below a prefix by the rest of their keys.
@@ -216,7 +239,13 @@ impl<'a> Sources<'a> {
             let ConfigEvent::Changed(current) = watch.next().await? else {
                 unreachable!("the first event is a change")
             };
-            return Ok(Feed::Config(ConfigFeed { watch, current, is_checking: true, may_retry: false }));
+            return Ok(Feed::Config(ConfigFeed {
+                watch,
+                current,
+                is_checking: true,
+                may_retry: false,
+                masked: None,
+            }));
         }
 
         let view = PrefixView::of_keys(&self.store, keys_of(source)).await?;
@@ -322,6 +351,7 @@ impl Feed {
                 Self::Config(config) => match config.watch.next().await {
                     Ok(ConfigEvent::Changed(change)) => {
                         config.current = change;
+                        config.masked = None;
                         config.is_checking = true;
                         return;
                     }

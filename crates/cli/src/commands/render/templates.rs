@@ -8,14 +8,13 @@ use minijinja::{AutoEscape, Environment, Error, ErrorKind, UndefinedBehavior, Va
 use parking_lot::Mutex;
 
 use super::errors::{failure, refusal};
-use super::includes::Includes;
+use super::includes::{Includes, TEMPLATE_BYTES_MAX};
+use super::rewrite::Originals;
 use super::sources::{Kind, Source, Sources};
-use super::{filters, values};
+use super::{filters, limit, operators, predicates, values};
 use crate::child::CredentialArgs;
 use crate::failure::{Failure, Result};
 
-/// Most instructions in one pass over a template.
-const FUEL: u64 = 20_000_000;
 const SOURCES_MAX: usize = 10_000;
 /// Most names of missing values in an error.
 const ABSENT_MAX: usize = 5;
@@ -37,7 +36,8 @@ impl Requests {
 
         for (function, kind) in [("config", Kind::Config), ("key", Kind::Key), ("keys", Kind::Keys)] {
             let requests = self.clone();
-            environment.add_function(function, move |name: &str| requests.get(kind, name.to_owned()));
+            environment
+                .add_function(function, move |name: &Value| requests.get(kind, values::to_text(name)?));
         }
 
         let requests = self.clone();
@@ -48,8 +48,8 @@ impl Requests {
         let services = registry.clone();
         environment
             .add_function("services", move |namespace: Option<&str>| services(Kind::Services, namespace, ""));
-        environment.add_function("service", move |name: &str, namespace: Option<&str>| {
-            registry(Kind::Service, namespace, &format!("{name}/"))
+        environment.add_function("service", move |name: &Value, namespace: Option<&str>| {
+            registry(Kind::Service, namespace, &format!("{}/", values::to_text(name)?))
         });
     }
 
@@ -99,10 +99,27 @@ impl Requests {
     }
 }
 
+/// Returns the engine for rewritten templates, without the functions that read the store.
+pub(super) fn environment() -> std::result::Result<Environment<'static>, Error> {
+    let mut environment = Environment::new();
+    environment.set_syntax(SyntaxConfig::builder().keep_trailing_newline(true).build()?);
+    environment.set_undefined_behavior(UndefinedBehavior::Strict);
+    environment.set_auto_escape_callback(|_| AutoEscape::None);
+    // Errors then name their expression.
+    environment.set_debug(true);
+
+    limit::install(&mut environment);
+    operators::install(&mut environment);
+    filters::install(&mut environment);
+    predicates::install(&mut environment);
+    Ok(environment)
+}
+
 pub struct Templates {
     environment: Environment<'static>,
     /// Names and texts. They are not in `environment`, where an include could select them.
     templates: Vec<(String, String)>,
+    originals: Originals,
     requests: Requests,
 }
 
@@ -114,28 +131,24 @@ impl Templates {
         namespace: &str,
         credentials: CredentialArgs,
     ) -> Result<Self> {
-        let mut environment = Environment::new();
-        let syntax = SyntaxConfig::builder().keep_trailing_newline(true).build();
-        environment.set_syntax(syntax.map_err(|error| failure(&error, &[]))?);
-        environment.set_undefined_behavior(UndefinedBehavior::Strict);
-        environment.set_auto_escape_callback(|_| AutoEscape::None);
-        environment.set_fuel(Some(FUEL));
-        // Errors then name their expression.
-        environment.set_debug(true);
-        environment.set_loader(move |name| includes.read(name));
+        let originals = Originals::default();
+        let failed = |error| failure(&error, &originals, &[]);
+        let mut environment = environment().map_err(failed)?;
+        let of_includes = originals.clone();
+        environment.set_loader(move |name| Ok(includes.read(name)?.map(|text| of_includes.rewrite(text))));
 
         let requests = Requests::default();
-        filters::install(&mut environment);
         requests.install(&mut environment, namespace, credentials);
 
         let mut templates = Vec::new();
         for &name in names {
-            let text = std::fs::read_to_string(name)
+            let text = folkmoot_text::read_file(name, TEMPLATE_BYTES_MAX)
                 .map_err(|error| Failure::new(format!("{error}; template={name}")))?;
-            environment.template_from_named_str(name, &text).map_err(|error| failure(&error, &[]))?;
+            let text = originals.rewrite(text);
+            environment.template_from_named_str(name, &text).map_err(failed)?;
             templates.push((name.to_owned(), text));
         }
-        Ok(Self { environment, templates, requests })
+        Ok(Self { environment, templates, originals, requests })
     }
 
     /// Returns the text of each template. Repeats the passes until they request no source that was not read, and
@@ -158,6 +171,22 @@ impl Templates {
         }
     }
 
+    /// Renders one template of the last [`Self::render`] again, with a mask in place of each secret. Returns `None` if it
+    /// fails with that mask, as when it parses a secret.
+    pub async fn render_masked(&self, index: usize, sources: &mut Sources<'_>) -> Result<Option<String>> {
+        let real = self.requests.sources.lock().clone();
+        let mut masked = real.clone();
+        for (source, value) in &mut masked {
+            *value = sources.masked(source).await?.or(value.take());
+        }
+
+        *self.requests.sources.lock() = masked;
+        let (name, text) = &self.templates[index];
+        let rendered = self.pass(name, text);
+        *self.requests.sources.lock() = real;
+        Ok(rendered.ok())
+    }
+
     /// Returns whether the last call of [`Self::render`] has used a source.
     pub fn uses(&self, source: &Source) -> bool {
         self.requests.sources.lock().contains_key(source)
@@ -167,6 +196,6 @@ impl Templates {
     fn pass(&self, name: &str, text: &str) -> Result<String> {
         self.requests.absent.lock().clear();
         let rendered = self.environment.render_named_str(name, text, ());
-        rendered.map_err(|error| failure(&error, &self.requests.absent.lock()))
+        rendered.map_err(|error| failure(&error, &self.originals, &self.requests.absent.lock()))
     }
 }

@@ -14,20 +14,20 @@ use crate::commands::config::literals;
 /// YAML limits a key without a leading `?` to 1024 characters.
 const YAML_KEY_BYTES_MAX: usize = 1000;
 
-/// `False` or `FALSE`. As a boolean it would lose its spelling, and as a text it would be true in a condition.
+/// A number or a boolean of a document that would print differently, such as `0.50` or `False`.
 #[derive(Debug)]
-struct SpelledFalse {
+struct Literal {
     text: String,
-    is_literal: bool,
+    meaning: Value,
 }
 
-impl Object for SpelledFalse {
+impl Object for Literal {
     fn repr(self: &Arc<Self>) -> ObjectRepr {
         ObjectRepr::Plain
     }
 
     fn is_true(self: &Arc<Self>) -> bool {
-        false
+        self.meaning.is_true()
     }
 
     fn render(self: &Arc<Self>, out: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -44,40 +44,36 @@ pub fn from_tree(tree: &Json) -> Value {
             Value::from_pairs(map.iter().map(|(name, value)| (name.as_str(), from_tree(value))))
         }
         Json::Array(items) => items.iter().map(from_tree).collect(),
-        Json::String(text) => match Marked::decode(text) {
-            // As a boolean this would lose its spelling, and as a text it would be true in a condition.
-            Marked { text: text @ ("False" | "FALSE"), is_literal } => {
-                Value::from_object(SpelledFalse { text: text.to_owned(), is_literal })
+        Json::String(string) => {
+            let Marked { text, is_literal } = Marked::decode(string);
+            match is_literal.then(|| spelled(text)).flatten() {
+                Some(meaning) => Value::from_object(Literal { text: text.to_owned(), meaning }),
+                None => text.into(),
             }
-            // A number or a boolean keeps its spelling, and the flag "safe" marks it as a literal. Unlike an object, a
-            // safe string works wherever a text does, as the version `1.10` must.
-            Marked { text, is_literal: true } => Value::from_safe_string(text.to_owned()),
-            Marked { text, .. } => text.into(),
-        },
+        }
         scalar => Serde(scalar).into(),
     }
 }
 
-/// Returns the characters of a text or a literal.
-pub fn written(value: &Value) -> Option<&str> {
-    match value.downcast_object_ref::<SpelledFalse>() {
-        Some(spelled) => Some(&spelled.text),
-        None => value.as_str(),
-    }
+/// Returns the number or the boolean that a text spells.
+pub fn spelled(text: &str) -> Option<Value> {
+    literals::meaning(text).map(|meaning| Serde(meaning).into())
 }
 
-/// Returns whether a value is one of the [`literals`].
-pub fn is_literal(value: &Value) -> bool {
-    match value.downcast_object_ref::<SpelledFalse>() {
-        Some(spelled) => spelled.is_literal,
-        None => value.is_safe() && value.as_str().and_then(literals::meaning).is_some(),
-    }
+/// Returns the value to compute with: a literal loses its spelling, and all others stay.
+pub fn meaning(value: &Value) -> Value {
+    value.downcast_object_ref::<Literal>().map_or(value, |literal| &literal.meaning).clone()
+}
+
+/// Returns the characters of a text or a literal.
+pub fn written(value: &Value) -> Option<&str> {
+    value.downcast_object_ref::<Literal>().map(|literal| literal.text.as_str()).or(value.as_str())
 }
 
 /// Restores the marks that [`from_tree`] has read, so that they survive a serializer.
 pub fn with_marks(value: &Value) -> Result<Value, Error> {
     if let Some(text) = written(value) {
-        return Ok(Marked { text, is_literal: is_literal(value) }.encode().into());
+        return Ok(Marked { text, is_literal: value.as_str().is_none() }.encode().into());
     }
 
     match value.kind() {
@@ -85,7 +81,7 @@ pub fn with_marks(value: &Value) -> Result<Value, Error> {
             let mut pairs = Vec::new();
             for key in value.try_iter()? {
                 let inner = with_marks(&value.get_item(&key)?)?;
-                pairs.push((key, inner));
+                pairs.push((written(&key).map(Value::from).unwrap_or(key), inner));
             }
             Ok(Value::from_pairs(pairs))
         }
@@ -103,12 +99,19 @@ fn not_text() -> Error {
     refusal("value is not UTF-8")
 }
 
-/// Fails if the value or a part of it is undefined, which the engine would print even in its strict mode.
-pub fn check_defined(value: &Value) -> Result<(), Error> {
+/// Returns the value, unless it is undefined. Its parts may be.
+pub fn defined(value: &Value) -> Result<&Value, Error> {
     match value.kind() {
         // Reading any attribute provokes the engine's own error, which names the origin of the value.
-        ValueKind::Undefined => value.get_attr("").map(drop),
+        ValueKind::Undefined => value.get_attr("").map(|_| value),
         ValueKind::Invalid => Err(not_text()),
+        _ => Ok(value),
+    }
+}
+
+/// Fails if the value or a part of it is undefined, which the engine would print even in its strict mode.
+pub fn check_defined(value: &Value) -> Result<(), Error> {
+    match defined(value)?.kind() {
         ValueKind::Map => value.try_iter()?.try_for_each(|key| check_defined(&value.get_item(&key)?)),
         ValueKind::Seq | ValueKind::Iterable => value.try_iter()?.try_for_each(|item| check_defined(&item)),
         _ => Ok(()),
@@ -122,6 +125,9 @@ fn to_tree(value: &Value) -> Result<Json, Error> {
 
 /// Returns the text that `config exec` would pass. Jinja would print as Python does: `True`, `None`, `['a']`.
 pub fn to_text(value: &Value) -> Result<String, Error> {
+    if let Some(text) = written(value) {
+        return Ok(text.to_owned());
+    }
     match to_tree(value)? {
         Json::Null => Err(refusal("value is null, supply a text with default(TEXT, true)")),
         other => Ok(literals::text_of(&other)),

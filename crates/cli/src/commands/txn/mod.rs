@@ -1,11 +1,12 @@
 //! Transactions: `txn`.
 
-use std::io::{self, IsTerminal as _, Read as _};
+use std::io::{self, IsTerminal as _};
 
 use clap::Args;
 
 use crate::context::Context;
 use crate::failure::{EtcdExit, Result};
+use crate::input;
 use crate::output::{self, fields, json, plain};
 use crate::values::boolean;
 
@@ -47,9 +48,9 @@ pub struct TxnArgs {
 impl TxnArgs {
     pub(super) async fn run(self, context: &Context) -> Result<()> {
         let is_interactive = self.interactive.unwrap_or_else(|| io::stdin().is_terminal());
-        let input = if is_interactive { prompt_for()? } else { read_all()? };
-        let request =
-            text::parse(&input).map_err(|failure| failure.with_etcd_exit(EtcdExit::InvalidInput))?;
+        let input = if is_interactive { prompt_for()? } else { input::text()? };
+        let request = text::parse(input.as_bytes())
+            .map_err(|failure| failure.with_etcd_exit(EtcdExit::InvalidInput))?;
 
         let response = context.store().await?.commit(request).await?;
         context.printer.print_response(
@@ -60,21 +61,15 @@ impl TxnArgs {
     }
 }
 
-fn read_all() -> Result<Vec<u8>> {
-    let mut text = Vec::new();
-    io::stdin().lock().read_to_end(&mut text)?;
-    Ok(text)
-}
 /// Prompts for each list and reads up to the empty line that ends it.
-fn prompt_for() -> Result<Vec<u8>> {
-    let mut text = Vec::new();
+fn prompt_for() -> Result<String> {
+    let mut text = String::new();
     for prompt in PROMPTS {
         output::prompt(prompt)?;
         loop {
-            let mut line = String::new();
-            let at_end = io::stdin().read_line(&mut line)? == 0;
-            text.extend_from_slice(line.as_bytes());
-            if at_end || line.trim().is_empty() {
+            let line = input::line()?;
+            text += &line;
+            if line.trim().is_empty() {
                 break;
             }
         }

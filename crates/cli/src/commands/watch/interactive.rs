@@ -1,7 +1,6 @@
 //! Interactive mode of `watch`: several watches in one process, each started by a line of standard input.
 
-use std::io::{self, BufRead as _};
-use std::thread;
+use std::{io, thread};
 
 use clap::Parser;
 use futures_util::future::LocalBoxFuture;
@@ -14,7 +13,7 @@ use crate::context::Context;
 use crate::conventions::conventions;
 use crate::failure::{EtcdExit, Failure, Result};
 use crate::signals::StopRequests;
-use crate::{command_line, output};
+use crate::{command_line, input, output};
 
 /// A line of standard input, parsed like the `watch` command with its flags.
 #[derive(Parser)]
@@ -60,8 +59,9 @@ pub async fn run(context: &Context) -> Result<()> {
 fn lines() -> io::Result<mpsc::Receiver<Vec<u8>>> {
     let (sender, receiver) = mpsc::channel(1);
     thread::Builder::new().name("stdin".into()).spawn(move || {
-        for line in io::stdin().lock().split(b'\n').map_while(io::Result::ok) {
-            if sender.blocking_send(line).is_err() {
+        let read = || input::line().inspect_err(|error| output::note(&error.to_string())).ok();
+        for line in std::iter::from_fn(read).take_while(|line| !line.is_empty()) {
+            if sender.blocking_send(line.trim_end_matches('\n').into()).is_err() {
                 return;
             }
         }

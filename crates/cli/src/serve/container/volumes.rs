@@ -3,8 +3,8 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use folkmoot_server::log::shell_word;
 use folkmoot_server::{Config, DataDir, etcd};
+use folkmoot_text::shell_word;
 
 use super::owner;
 use crate::commands::import::beside_etcd::{IMPORTED, Receipt, etcd_dir_around};

@@ -1,7 +1,6 @@
 //! Combines flags, environment variables and the configuration file.
 
 use std::collections::HashMap;
-use std::fs;
 use std::path::Path;
 
 use folkmoot_server::config::{Config, REQUEST_BYTES_MAX, parse_duration};
@@ -77,8 +76,9 @@ pub fn choose(
 }
 
 fn read_file(path: &Path) -> Result<ResolvedConfig, String> {
+    const FILE_BYTES_MAX: usize = 4 << 20;
     let with_path = |reason: String| format!("{reason}; path={}", path.display());
-    let text = fs::read_to_string(path)
+    let text = folkmoot_text::read_file(path, FILE_BYTES_MAX)
         .map_err(|error| with_path(format!("cannot read the configuration file: {error}")))?;
     let values = file::read(&text).map_err(with_path)?;
     apply(values).map_err(with_path)

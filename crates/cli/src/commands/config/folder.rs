@@ -1,0 +1,121 @@
+//! Reads the folder of `config apply`.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use super::{content, unreadable};
+use crate::failure::{Failure, Result};
+use crate::output::note;
+
+/// Bounds `config apply` on a wrong folder, or on links that form a cycle.
+const ENTRIES_MAX: usize = 10_000;
+const BYTES_MAX: u64 = 64 << 20;
+
+/// Files and folders of Windows and macOS, in lowercase.
+const SYSTEM_NAMES: [&str; 4] = ["thumbs.db", "desktop.ini", "__macosx", "icon\r"];
+/// Endings of the copies that editors, patches and package managers keep.
+const COPY_ENDINGS: [&str; 15] = [
+    "~",
+    ".bak",
+    ".orig",
+    ".rej",
+    ".swp",
+    ".swo",
+    ".rpmnew",
+    ".rpmsave",
+    ".dpkg-old",
+    ".dpkg-new",
+    ".dpkg-dist",
+    "___jb_tmp___",
+    "___jb_old___",
+    ":zone.identifier",
+    "\u{f03a}zone.identifier",
+];
+/// Endings that may also be a part of an item's name, as in `cache.tmp`. They mark a copy only after another suffix.
+const SECOND_SUFFIXES: [&str; 4] = [".old", ".save", ".tmp", ".backup"];
+
+/// Returns the last part of `dir`, or for a path such as `.` the name of the folder that it resolves to. The name of a
+/// link counts, not that of its target.
+pub fn name(dir: &Path) -> Result<String> {
+    if let Some(name) = dir.file_name() {
+        return Ok(name.display().to_string());
+    }
+    let absolute =
+        dir.canonicalize().map_err(|error| Failure::new(format!("{error}; dir={}", dir.display())))?;
+    Ok(absolute.file_name().unwrap_or_default().display().to_string())
+}
+
+/// Returns why a file or a folder is no item, if it isn't.
+fn reason_to_skip(name: &str) -> Option<&'static str> {
+    let name = name.to_lowercase();
+    let is_copy = COPY_ENDINGS.iter().any(|ending| name.ends_with(ending))
+        || SECOND_SUFFIXES
+            .iter()
+            .filter_map(|suffix| name.strip_suffix(suffix))
+            .any(|stem| stem.contains('.'));
+    let is_draft = name.starts_with("~$") || (name.starts_with('#') && name.ends_with('#'));
+
+    if name.starts_with('.') {
+        Some("a name that begins with a dot")
+    } else if is_copy || is_draft || SYSTEM_NAMES.contains(&&*name) {
+        Some("what an editor or a system has left behind")
+    } else {
+        None
+    }
+}
+
+/// Returns the text of each item below `dir`, by its relative path.
+pub fn read(dir: &Path) -> Result<BTreeMap<String, String>> {
+    let mut items = BTreeMap::new();
+    let mut pending = vec![PathBuf::new()];
+    let mut entries = 0;
+    let mut bytes = 0;
+    while let Some(path) = pending.pop() {
+        let file = dir.join(&path);
+        let failed = |error| unreadable(&file, error);
+
+        let metadata = fs::metadata(&file).map_err(failed)?;
+        entries += 1;
+        bytes += metadata.len();
+        if entries > ENTRIES_MAX || bytes > BYTES_MAX {
+            let limit = format!("{ENTRIES_MAX} files and {} MiB", BYTES_MAX >> 20);
+            return Err(unreadable(
+                &file,
+                format!("folder is too large for a configuration, the limit is {limit}"),
+            ));
+        }
+
+        if metadata.is_file() {
+            let item = path.to_str().ok_or_else(|| unreadable(&file, "name is not UTF-8"))?;
+            items.insert(item.to_owned(), content(&file)?);
+            continue;
+        }
+
+        for entry in fs::read_dir(&file).map_err(failed)? {
+            let name = entry.map_err(failed)?.file_name();
+            match reason_to_skip(&name.to_string_lossy()) {
+                Some(reason) => note(&format!("skipped {reason}; file={:?}", file.join(name))),
+                None => pending.push(path.join(name)),
+            }
+        }
+    }
+    Ok(items)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn leftovers_are_skipped_and_items_with_similar_names_are_not() {
+        for name in
+            ["db.yaml~", "#db.yaml#", "DB.BAK", "db.yaml.old", "Thumbs.db", "db.env:Zone.Identifier", ".git"]
+        {
+            assert!(reason_to_skip(name).is_some(), "{name}");
+        }
+        for name in ["db.yaml", "cache.tmp", "backup", "#channel", "old.json", "~user"] {
+            assert_eq!(reason_to_skip(name), None, "{name}");
+        }
+    }
+}
