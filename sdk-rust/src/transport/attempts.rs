@@ -29,7 +29,7 @@ use crate::runtime;
 use crate::trace::{self, TraceParent};
 
 /// Minimum time to wait for a member's response before the call is retried at another member.
-const ATTEMPT_MIN: Duration = Duration::from_secs(1);
+pub(super) const ATTEMPT_MIN: Duration = Duration::from_secs(1);
 /// A serializable read fails after more stale responses than this for each member.
 const STALE_ROUNDS_MAX: usize = 2;
 

@@ -8,11 +8,13 @@ use folkmoot_proto::etcdserverpb::auth_client::AuthClient;
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
+use super::attempts::ATTEMPT_MIN;
 use super::connections::Connections;
 use super::endpoint::ChannelKind;
 use super::password::Password;
 use super::status::{self, Fault};
 use super::token::UsedToken;
+use super::verdict::NO_RESPONSE;
 use crate::backoff::Backoff;
 use crate::error::{Error, ErrorKind, Result};
 use crate::runtime;
@@ -201,6 +203,7 @@ impl Connections {
         let mut backoff = Backoff::default();
         let mut avoid = None;
         let mut refusers = BTreeSet::new();
+        let mut last_error = None;
 
         loop {
             let (index, link) = self.pick(avoid);
@@ -264,10 +267,15 @@ impl Connections {
                         None => error,
                     }
                 }
-                None => {
-                    self.failed(index);
-                    Error::new(ErrorKind::DeadlineExceeded, "no response from the member in time")
-                }
+                // An attempt that started just before the deadline says less than the one before it.
+                None => match last_error.filter(|_| attempt_timeout < ATTEMPT_MIN && Instant::now() >= until)
+                {
+                    Some(error) => error,
+                    None => {
+                        self.failed(index);
+                        Error::new(ErrorKind::DeadlineExceeded, NO_RESPONSE)
+                    }
+                },
             };
 
             avoid = Some(index);
@@ -276,6 +284,7 @@ impl Connections {
                 let error = self.token.postponement_since(start).unwrap_or(error);
                 return Err(error.with_maybe_applied(false));
             }
+            last_error = Some(error);
             tokio::time::sleep(wait).await;
         }
     }
