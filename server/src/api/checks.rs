@@ -31,7 +31,9 @@ pub fn check_call(
         return Err(status(Error::NotCapable));
     }
     let only_reports = method == Some(Method::Status) || service.needs_no_user();
-    if !service.is_for_operators() || (!only_reports && may_lack_users(node)) {
+    // Only this member's events say that it has gone out of service.
+    let is_for_operators = service.is_for_operators() || method == Some(Method::MemberEvents);
+    if !is_for_operators || (!only_reports && may_lack_users(node)) {
         check_in_service(node, metadata)?;
     }
     if node.status().learner() && !method.is_some_and(Method::is_served_by_learners) {

@@ -367,15 +367,16 @@ impl Published {
             return;
         }
 
-        let since_ms = before.map_or_else(|| clock::wall_ms().cast_signed(), |outage| outage.since_ms);
-        self.outage.send_replace(cause.map(|cause| Outage { cause, since_ms }));
-        self.has_outage.store(cause.is_some(), Ordering::Release);
-
+        // Whoever notices the change then finds its event.
         if before.is_none() || cause.is_none() {
             let change = cause.map_or(MemberChange::BackInService, MemberChange::OutOfService);
             let own_id = self.events.lock().own_id;
             self.record(change, own_id);
         }
+
+        let since_ms = before.map_or_else(|| clock::wall_ms().cast_signed(), |outage| outage.since_ms);
+        self.outage.send_replace(cause.map(|cause| Outage { cause, since_ms }));
+        self.has_outage.store(cause.is_some(), Ordering::Release);
     }
 
     /// Returns when this member noticed that a log write hangs, in milliseconds since 1970; 0 if none does.

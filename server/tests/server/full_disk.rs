@@ -21,6 +21,13 @@ fn large_value() -> String {
     StdRng::seed_from_u64(1).sample_iter(rand::distr::Alphanumeric).take(500_000).map(char::from).collect()
 }
 
+/// Returns the last event of the first member that is about its service.
+async fn last_outage(cluster: &Cluster) -> String {
+    let mut history = HistoryClient::new(cluster.channel(0).await);
+    let events = history.member_events(MemberEventsRequest::default()).await.unwrap().into_inner().events;
+    events.into_iter().rfind(|event| event.kind.ends_with("service")).unwrap().text
+}
+
 #[tokio::test]
 async fn members_whose_disks_fill_together_keep_serving_reads_and_deletes() {
     let Some(disk) = SmallDisk::mount(DISK_BYTES) else { return };
@@ -106,6 +113,7 @@ async fn a_leader_with_a_full_disk_sends_its_clients_away_and_returns_by_itself(
         eventually("a new leader", async || (cluster.leader().await != 0).then_some(())).await;
         cluster.put(2, "a", "missed").await;
         until_health_is(ServingStatus::NotServing).await;
+        assert!(last_outage(&cluster).await.ends_with("went out of service: its disk is full."));
 
         std::fs::remove_file(others).unwrap();
         until_health_is(ServingStatus::Serving).await;
@@ -113,11 +121,7 @@ async fn a_leader_with_a_full_disk_sends_its_clients_away_and_returns_by_itself(
         assert_eq!(cluster.get(0, "a").await.unwrap(), "missed");
     }
 
-    let mut history = HistoryClient::new(cluster.channel(0).await);
-    let events = history.member_events(MemberEventsRequest::default()).await.unwrap().into_inner().events;
-    let outages: Vec<_> = events.iter().filter(|event| event.kind.ends_with("service")).collect();
-    assert!(outages[0].text.ends_with("went out of service: its disk is full."), "{outages:?}");
-    assert_eq!(outages.last().unwrap().kind, "back-in-service");
+    assert!(last_outage(&cluster).await.ends_with("is back in service."));
 
     let oldest = pb::RangeRequest { key: bytes("a"), revision: first_revision, ..Default::default() };
     cluster.kv(1).await.range(oldest).await.expect("no history is lost");

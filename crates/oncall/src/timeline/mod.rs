@@ -106,7 +106,9 @@ pub async fn read_matching(
     let mut newest = Newest::new(query.limit, is_wanted);
     let silent_members = members.poll().await;
     if silent_members > 0 {
-        let text = format!("Events of members may be missing, because {silent_members} did not respond");
+        let text = format!(
+            "Events of members may be missing, because {silent_members} did not respond: see `folkmoot inspect`"
+        );
         newest.push(Event::gap(&text));
     }
 
