@@ -280,7 +280,7 @@ mod tests {
         let members = [member(1, "m1", "http://a:1"), member(2, "", "http://b:2")];
         let lines = how_to_start("m2", &members[1], &members, None);
         assert!(lines[0].starts_with("Member                2 added to cluster"), "{lines:?}");
-        assert!(lines[3].contains("--initial-cluster m1=http://a:1,m2=http://b:2 "), "{lines:?}");
+        assert!(lines[3].contains("--initial-cluster 'm1=http://a:1,m2=http://b:2' "), "{lines:?}");
         assert!(lines[5].contains("start m1 with --initial-cluster-state existing"), "{lines:?}");
     }
 }

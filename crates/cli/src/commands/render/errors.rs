@@ -49,6 +49,9 @@ pub fn failure(outer: &Error, originals: &Originals, absent: &[String]) -> Failu
             "invalid operation, check that each value exists, and convert strings with float or int"
                 .to_owned()
         }
+        _ if error.kind() == ErrorKind::UnknownMethod => {
+            "unknown method, use a filter instead, such as items, split, format or default".to_owned()
+        }
         _ => error.kind().to_string(),
     };
 

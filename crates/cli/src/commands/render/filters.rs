@@ -24,16 +24,15 @@ type Wrapper = fn(&mut State, Call) -> Computed;
 
 /// Jinja's filters, with the functions that call them. A template can't reach one that is missing here.
 const WRAPPERS: [(&[&str], Wrapper); 16] = [
-    (&["upper", "lower", "title", "capitalize", "escape", "e", "safe", "lines", "indent"], |state, call| {
-        call.apply_to(state, 1, text)
-    }),
+    (
+        &["upper", "lower", "title", "capitalize", "escape", "e", "safe", "lines", "indent", "urlencode"],
+        |state, call| call.apply_to(state, 1, text),
+    ),
     (&["trim", "split"], |state, call| call.apply_to(state, 2, text)),
     (&["replace"], |state, call| call.apply_to(state, 3, text)),
     (&["abs", "round"], |state, call| call.apply_to(state, 1, number)),
-    (&["length", "count", "first", "last", "reverse", "list"], |state, call| {
-        call.apply_to(state, 1, sequence)
-    }),
-    (&["items", "batch", "slice"], |state, call| call.apply_to(state, 1, items)),
+    (&["length", "count", "reverse"], |state, call| call.apply_to(state, 1, sequence)),
+    (&["first", "last", "list", "items", "batch", "slice"], |state, call| call.apply_to(state, 1, items)),
     (&["chain", "zip"], |state, call| call.apply_to(state, usize::MAX, items)),
     (&["default", "d"], |state, call| call.apply(state)),
     (&["pprint"], |state, call| {

@@ -7,7 +7,7 @@ use minijinja::{Error, State, Value};
 
 use super::errors::refusal;
 use super::filters::Call;
-use super::operators::{Computed, NOT_A_NUMBER, item, items, number, spells_number, text};
+use super::operators::{Computed, NOT_A_NUMBER, check_text_order, item, items, number, spells_number, text};
 use super::predicates::TRUTH;
 use super::rewrite::PREFIX;
 use super::values::{check_defined, defined, meaning};
@@ -135,6 +135,7 @@ fn check_order(name: &str, keys: &[Value]) -> Result<(), Error> {
             "values of different types would be ordered, apply map(\"float\") or map(\"string\") first",
         )),
         "min" | "max" if !keys.is_empty() && keys.iter().all(spells_number) => Err(refusal(NOT_A_NUMBER)),
+        "min" | "max" => keys.windows(2).try_for_each(|pair| check_text_order(&pair[0], &pair[1])),
         _ => Ok(()),
     }
 }

@@ -49,7 +49,7 @@ fn a_value_computes_with_its_meaning_and_prints_as_written() {
         ),
         ("'v' ~ version ~ off ~ true ~ ('x' if off)", "v1.10Falsetrue"),
         (
-            "[ports[80], ports.443, ports[port], {80: 'a'}['80'], {'1.10': 'b'}[version]] | join",
+            "[ports[80], ports.443, ports[port], {4: 'a'}[four], {'1.10': 'b'}[version]] | join",
             "httphttpshttpab",
         ),
         (
@@ -60,6 +60,8 @@ fn a_value_computes_with_its_meaning_and_prints_as_written() {
             "[weights | sort, weights | max, weights | min, weights | sum]",
             "[[0.50,0.5,9,10,1e1],10,0.50,30.0]",
         ),
+        ("[four + '.' + four, version in ['1.1', '1.10'], '09:30' < '10:00']", r#"["4.4",true,true]"#),
+        ("'a&b c' | urlencode", "a%26b%20c"),
         ("weights | unique | join(' ')", "10 0.50 9"),
         ("weights | select('lt', 1) | map('round', 1) | list", "[0.5,0.5]"),
         ("hosts | sort(attribute='load,name', reverse=true) | join('', 'name')", "cba"),
@@ -105,6 +107,12 @@ fn a_template_that_cannot_be_right_names_its_line_and_the_remedy() {
         ("'a' not in nothing", "default([], true)"),
         ("nothing | join", "default([], true)"),
         ("word | join(',')", "brackets"),
+        ("word | list", "brackets"),
+        ("port | first", "brackets"),
+        ("'0' != false", "apply int, float, bool or string"),
+        ("'5s' > '10s'", "units or versions"),
+        ("['512m', '1g'] | max", "units or versions"),
+        ("ports.items()", "use a filter"),
         ("80 in '8080'", "split"),
         ("hosts | unique(attribute='nmae')", "check its name"),
         ("hosts | sort(attribute='nmae')", "check its name"),
@@ -171,6 +179,8 @@ fn statements_keep_their_output() {
 }
 
 /// Generates expressions over the integers `a` and `b` and the list `l`, with any nesting and spacing.
+///
+/// Parentheses keep each operand valid, because a chain such as `a < b < c` evaluates all of them, unlike in Jinja.
 fn expressions() -> impl Strategy<Value = String> {
     let leaves = prop::sample::select(vec!["a", "b", "2", "0", "l.0", "l[1]", "(a)", "l[:1][0]"])
         .prop_map(String::from);
@@ -192,16 +202,16 @@ fn expressions() -> impl Strategy<Value = String> {
             "X or Y",
             "not X",
             "X if Y else Z",
-            "X in l",
-            "X not\n in [Y, Z]",
-            "X in (Y,Z)",
+            "(X in l)",
+            "(X not\n in [Y, Z])",
+            "(X in (Y,Z))",
             "l[(X) % 2]",
             "X|abs",
             "[X, Y]|sum",
-            "X is odd",
+            "(X is odd)",
             "X is not eq(Y)",
             "{'k':X}['k']",
-            "(X ~ '')|length",
+            "((X) ~ '')|length",
         ];
         (prop::sample::select(forms), inner.clone(), inner.clone(), inner)
             .prop_map(|(form, x, y, z)| form.replace('X', &x).replace('Y', &y).replace('Z', &z))

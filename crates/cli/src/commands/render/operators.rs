@@ -93,7 +93,7 @@ pub fn items(value: &Value) -> Computed {
     match defined(value)?.kind() {
         ValueKind::Seq | ValueKind::Iterable | ValueKind::Map => Ok(value.clone()),
         ValueKind::None => Err(refusal("a null is used as a list, write [] or apply default([], true)")),
-        _ => Err(refusal("a single value is used as a list, put it in brackets, or apply split or list")),
+        _ => Err(refusal("a single value is used as a list, put it in brackets, or apply split")),
     }
 }
 
@@ -105,7 +105,8 @@ pub fn sequence(value: &Value) -> Computed {
 /// The operator `+`.
 fn add(state: &mut State, left: &Value, right: &Value) -> Computed {
     if let (Some(start), Some(end)) = (left.as_str(), right.as_str()) {
-        if spells_number(left) && spells_number(right) {
+        // A dot at the joint is a separator, as in a version.
+        if spells_number(left) && spells_number(right) && !start.ends_with('.') && !end.starts_with('.') {
             return Err(refusal("texts are added, apply int or float first, or join them with ~"));
         }
         return counted(state, [start, end].concat());
@@ -174,9 +175,7 @@ pub fn equals(left: &Value, right: &Value) -> Result<bool, Error> {
             && is_numeric(&meaning(other))
         {
             let is_alike = to_text(other)? == text;
-            let has_same_meaning =
-                |spelled: Value| spelled.kind() == meaning(other).kind() && spelled == meaning(other);
-            if !is_alike && spelled(text).is_some_and(has_same_meaning) {
+            if !is_alike && spelled(text).is_some_and(|spelled| spelled == meaning(other)) {
                 return Err(refusal(
                     "a text is compared with another spelling of its value, apply int, float, bool or string first",
                 ));
@@ -219,9 +218,25 @@ fn order(left: &Value, right: &Value) -> Result<Ordering, Error> {
 
     let are_texts = left.as_str().is_some() && right.as_str().is_some();
     if are_texts && !(spells_number(left) && spells_number(right)) {
+        check_text_order(left, right)?;
         return Ok(left.cmp(right));
     }
     Ok(number(left)?.cmp(&number(right)?))
+}
+
+/// Fails for two texts such as `5s` and `10s`, whose characters are in another order than their meanings. Dates pass,
+/// because their digits are in the same places.
+pub fn check_text_order(left: &Value, right: &Value) -> Result<(), Error> {
+    let shape = |value: &Value| {
+        let text = value.as_str().filter(|text| text.starts_with(|first: char| first.is_ascii_digit()))?;
+        Some(text.replace(|digit: char| digit.is_ascii_digit(), "0"))
+    };
+    match (shape(left), shape(right)) {
+        (Some(one), Some(other)) if one != other => Err(refusal(
+            "texts with units or versions are ordered, convert them to numbers first, as with split and map(\"int\")",
+        )),
+        _ => Ok(()),
+    }
 }
 
 /// The operator `in`.
@@ -236,11 +251,14 @@ fn contains(state: &State, container: &Value, value: &Value) -> Result<bool, Err
     }
 
     defined(value)?;
+    // A clear match counts wherever it is.
+    let mut result = Ok(false);
     for candidate in container.try_iter()? {
         state.consume_fuel(1)?;
-        if equals(&candidate, value)? {
-            return Ok(true);
+        match equals(&candidate, value) {
+            Ok(true) => return Ok(true),
+            other => result = result.and(other),
         }
     }
-    Ok(false)
+    result
 }
