@@ -16,6 +16,7 @@ async function attempt(stage: Stage, name: string) {
     'config/preview': draft,
     'config/publish': draft,
     'config/diff': { after: 1, reveal: true },
+    'config/review': { action: { rollback: 1 }, reveal: true },
     'config/conclude': { seen: state, message: '', action: { rollback: 0 } },
     'config/states': { filter: '' },
     'events/list': { seconds: 60 },

@@ -303,6 +303,10 @@ export type Calls = {
   'config/values': [{ namespace: string; reveal: boolean }, { values: ConfigurationValue[]; is_partial: boolean }]
   'config/get': [{ namespace: string; reveal: boolean }, Configuration]
   'config/diff': [{ namespace: string; before?: number; after: number; reveal: boolean }, ItemChange[]]
+  'config/review': [
+    { namespace: string; action: 'promote' | 'abort' | { rollback: number }; reveal: boolean },
+    ItemChange[],
+  ]
   'config/preview': [Publication, null]
   'config/publish': [Publication, Release | null]
   'config/delete': [{ namespace: string; seen: string }, null]

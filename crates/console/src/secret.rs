@@ -22,7 +22,7 @@ const REFERENCES: [&str; 4] = ["name", "ref", "file", "path"];
 /// The separators between a name and its value.
 const ASSIGNMENT_SIGNS: [&str; 4] = [":", "=", ">", "value"];
 /// A value that begins with one of these is an object or a mask.
-const HARMLESS_STARTS: [&str; 3] = ["{}", "{\"", "\"***\""];
+const HARMLESS_STARTS: [&str; 3] = ["{}", "{\"", "\"***"];
 /// Bytes after one of the words in which an assignment is recognised.
 const ASSIGNMENT_BYTES_MAX: usize = 80;
 

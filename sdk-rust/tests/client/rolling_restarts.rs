@@ -259,6 +259,88 @@ on_each! {
         until_state(&config, Stable).await;
     }
 
+    async fn cf_26_a_deployment_keeps_what_the_fleet_runs_and_the_fleet_clears_a_failure(server) {
+        let config = server.client().await.config("c");
+        publish_stable(&config, "old").await;
+        let open = async |id| config.typed::<Value>().id(id).confirm_manually().open().await.unwrap();
+        let (mut healthy, mut flaky) = (open("a").await, open("b").await);
+        tokio::join!(accept(&mut healthy, "old"), accept(&mut flaky, "old"));
+
+        publish(&config, "new").await;
+        accept(&mut healthy, "new").await;
+        assert!(reject(&mut flaky, "new").await);
+        accept(&mut flaky, "old").await;
+        until_state(&config, Failed).await;
+        flaky.withdraw().await;
+        until_readers(&config, 1).await;
+
+        assert_eq!(accept(&mut open("b").await, "new").await, Source::Live);
+        until_state(&config, Stable).await;
+    }
+
+    async fn cf_26_a_sidecar_does_not_clear_the_failure_of_a_reader_that_it_has_outlived(server) {
+        let config = server.client().await.config("c");
+        publish_stable(&config, "old").await;
+        let sidecar = config.typed::<Value>().open().await.unwrap();
+        let mut application = reader(&config, "a").open().await.unwrap();
+        accept(&mut application, "old").await;
+
+        publish(&config, "bad").await;
+        eventually("the sidecar", async || (sidecar.current()["mode"] == "bad").then_some(())).await;
+        assert!(reject(&mut application, "bad").await);
+        until_state(&config, Failed).await;
+        application.withdraw().await;
+        until_readers(&config, 1).await;
+
+        let mut successor = reader(&config, "a").open().await.unwrap();
+        next(&mut successor, "old").await;
+        successor.withdraw().await;
+        // A reader that leaves records its success at once.
+        sidecar.withdraw().await;
+        assert_eq!(states(&config).await[0], Failed);
+    }
+
+    async fn cf_4_a_start_that_fails_with_the_stable_release_tries_the_one_before(server) {
+        let config = server.client().await.config("c");
+        publish_stable(&config, "good").await;
+        publish(&config, "untried").await;
+        publish_stable(&config, "bad").await;
+
+        let mut watch = reader(&config, "a").open().await.unwrap();
+        assert!(reject(&mut watch, "bad").await);
+        assert_eq!(accept(&mut watch, "good").await, Source::Fallback);
+        eventually("the rejection", async || config.readers().await.unwrap().pop().filter(|one| one.reason.contains("crashed")))
+            .await;
+    }
+
+    async fn cf_12_a_mistyped_name_is_rejected_until_a_retry(server) {
+        #[derive(serde::Deserialize)]
+        struct Limits {
+            rps: Option<u32>,
+        }
+        let config = server.client().await.config("c");
+        config.publish().set("rps", "5").commit().await.unwrap();
+        let watch = config.typed::<Limits>().open().await.unwrap();
+
+        let revision = config.publish().replace().set("rsp", "6").commit().await.unwrap();
+        let error = config.wait(revision).finish().await.unwrap_err();
+        assert!(error.message().contains("removes a value in use"), "{error}");
+        assert_eq!(watch.current().rps, Some(5));
+
+        // Nor does it slip through with the next release, after a restart.
+        until_state(&config, Failed).await;
+        watch.withdraw().await;
+        let watch = config.typed::<Limits>().open().await.unwrap();
+        let revision = config.publish().set("other", "1").commit().await.unwrap();
+        config.wait(revision).finish().await.unwrap_err();
+        assert_eq!(watch.current().rps, Some(5));
+
+        until_state(&config, Failed).await;
+        config.retry().await.unwrap();
+        until_state(&config, Stable).await;
+        assert_eq!(watch.current().rps, None);
+    }
+
     async fn cf_26_no_write_to_the_state_key_brings_back_an_older_release(server) {
         let client = server.client().await;
         let config = client.config("c");
@@ -271,7 +353,7 @@ on_each! {
 
             // Nor does a later head make the key count as the publisher's.
             config.publish().set("mode", "new").keep(keep).commit().await.unwrap();
-            assert!(!reject(&mut reader(&config, "a").open().await.unwrap(), "new").await);
+            accept(&mut reader(&config, "a").open().await.unwrap(), "new").await;
         }
     }
 
@@ -339,6 +421,12 @@ on_each! {
         let wider = config.publish().set("mode", "bad").percent(50).release().await.unwrap();
         assert_eq!(wider.unwrap().state, Failed);
         assert_eq!(config.promote("").await.unwrap_err().kind(), ErrorKind::FailedPrecondition);
+        let urgent = config.publish().set("other", "1").commit().await.unwrap_err();
+        assert!(urgent.message().contains("abort it first"), "{urgent}");
+
+        config.abort("").await.unwrap();
+        let again = config.rollback(None, "").await.unwrap_err();
+        assert!(again.message().contains("has failed, so name a release"), "{again}");
     }
 
     async fn cf_26_enough_passes_outweigh_a_reader_that_never_gets_to_try(server) {

@@ -76,6 +76,21 @@ def test_exec_restarts_only_for_a_usable_change_and_a_dead_reader_is_named(stage
     assert 'gone=["one"]' in refusal(stage, "config", "rollback", "shop", "--wait", "--timeout=2m")
 
 
+def test_an_automatic_rollback_returns_to_the_stable_release(stage):
+    stage.cli("config", "set", "shop", "mode", "good")
+    flags = ["--only=MODE", "--only=OTHER", "--min-uptime=2s"]
+    start(stage, "exec", "config", "exec", "shop", *flags, "--", "sh", "-c", "test $MODE = good && sleep 600")
+    stage.cli("config", "set", "shop", "mode", "good", "--wait")
+    refusal(stage, "config", "set", "shop", "mode", "bad", "--wait")
+    assert "earlier ones may be in use" in subprocess.getoutput(
+        shlex.join([*map(str, stage.client), "config", "get", "shop"])
+    )
+
+    outcome = refusal(stage, "config", "set", "shop", "other", "1", "--rollback-on-reject")
+    assert 'returning to release 1 items=["mode", "other"]' in outcome
+    assert read(stage, "config", "get", "shop", "--tree") == {"mode": "good"}
+
+
 def test_cf_22_a_failed_health_check_reaches_one_instance_and_a_new_one_falls_back(stage):
     def start_instance(name):
         ready = stage.folder / f"{name}.ready"
@@ -227,7 +242,7 @@ def test_render_replaces_no_file_if_any_template_or_check_fails(stage):
 
 
 def test_render_shows_whole_transactions_and_repeats_a_failed_reload(stage):
-    stage.write("t.j2", "{% for name in 'abcdef' %}{{ key(name) | default(0) }}{% endfor %}\n")
+    stage.write("t.j2", "{% for name in 'a b c d e f' | split %}{{ key(name) | default(0) }}{% endfor %}\n")
     assert start(stage, "render", "render", "t.j2:out", "--once", "--reload=false").wait(PATIENCE) == 1
     start(stage, "reloads", "render", "t.j2:out", "--reload=cat out", "--interval=1ms")
     for digit in range(9):

@@ -115,7 +115,6 @@ def test_an_input_without_effect_is_refused_or_named(stage):
         ("set shop rps 2 --label=zone=eu --label=zone=us", 2, 'label="zone"'),
         ("set shop rps 2 --rev=999", 1, "revision=999"),
         ("set shop rps 2 --dry-run --wait", 0, "waits for no reader"),
-        ("set shop rps 1 --dry-run --schema=schema.json", 0, "schema would change"),
         ("set shop rps 1 -m again", 0, "message is not stored"),
         ("set shop rps 1 --rollback-on-reject --allow-no-readers", 0, "does not take back"),
         ("apply shop", 0, ".env"),

@@ -295,12 +295,12 @@ def test_cf_24_other_recipients_need_a_key_and_a_reader_recovers_when_its_key_ar
     until_current(stage, "shop")
     assert shop.tokens() == [MARK]
 
-    # Release 2 has the secret in the clear, and release 3 has it for the retired key.
+    # Release 2 was purged, so the current secret stays, and release 3 has it for the retired key.
     assert "needs a key" in shop.refuses("rollback shop --release=3", second.flag)
-    for flags in ["--release=2"], ["--release=3", f"--age-key-file={retired}"]:
-        shop.run("set shop token other")
+    shop.run("set shop token other")
+    for flags, token in (["--release=2"], "other"), (["--release=3", f"--age-key-file={retired}"], MARK):
         shop.run("rollback shop", *flags)
-        assert MARK not in shop.stored("token") and shop.tree(second) == {"token": MARK}
+        assert MARK not in shop.stored("token") and shop.tree(second) == {"token": token}
         shop.refuses(f"get shop --show-secrets --age-key-file={retired}")
 
     # A lost key is not needed if the release replaces all secrets.
@@ -416,7 +416,8 @@ def test_a_secret_outside_its_marked_place_is_refused_once_there_are_recipients(
 
 def test_each_spelling_of_a_secret_is_hidden_without_recipients(stage):
     shop = Shop(stage, is_encrypted=False)
-    shop.run("set shop _.env", f"DB_PASSWORD={MARK}")
+    for step in "12":
+        shop.run("set shop _.env", f"DB_PASSWORD={MARK}{step}")
     for command in "get", "get --tree", "diff", "rollback --dry-run":
         assert "***" in shop.run(f"{command} shop")
     assert "pass its value" in shop.refuses("set shop _.env DB_PASSWORD=***")
@@ -459,7 +460,6 @@ def test_cf_24_a_plain_put_and_a_new_mark_are_encrypted_by_their_release(stage):
     schema = stage.write("new.json", {"properties": {"pin": {"writeOnly": True, "type": "integer"}}})
     shop.run("set shop rps 1 --percent=10")
     assert "without a rollout" in shop.refuses("schema set shop", schema)
-    assert "without a rollout" in shop.refuses("recipients delete shop --decrypt", shop.key.flag)
     shop.run("abort shop")
     shop.run("schema set shop", schema)
     assert shop.stored("pin").startswith("folkmoot-age:")

@@ -68,7 +68,7 @@ def store_configuration(member: Member) -> None:
         member.run("config", "set", "shop", "db.yaml", f"password: {password}\n")
 
     member.run("config", "set", "canary", "rps", 1)
-    member.run("config", "set", "canary", "rps", 2, "--label=id=web-1")
+    member.run("config", "set", "canary", "rps", 2, "--label=id=web-1", "--schema=schema.json")
     for namespace in "shop", "canary":
         reader = ["config", "exec", namespace, *READER_FLAGS, "--min-uptime=0", "--", "sleep", "inf"]
         site.spawn(site.folkmoot, "--endpoints", member.endpoint, *reader, log=site.folder / "readers.log")

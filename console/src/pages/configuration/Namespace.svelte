@@ -30,7 +30,7 @@
       title: `${capital(action)} release ${rollout!.number}`,
       text:
         action === 'promote' ? 'All readers receive these changes.' : 'Its readers return to the items of all others.',
-      changes: action === 'promote' ? call('config/diff', { namespace, after: rollout!.number, reveal }) : undefined,
+      changes: call('config/review', { namespace, action, reveal }),
       button: capital(action),
       command: () => sh`folkmoot config ${action} ${namespace}`,
       run: () => call('config/conclude', { namespace, seen: state, message: '', action }),

@@ -30,12 +30,7 @@
     confirm({
       title: `Roll back to release ${number}`,
       text: `All readers receive its items as a new release.${config.rollout ? ' The rollout ends.' : ''}`,
-      changes: call('config/diff', {
-        namespace,
-        before: config.releases.find(({ kind }) => kind !== 'rollout')?.number ?? 0,
-        after: number,
-        reveal,
-      }),
+      changes: call('config/review', { namespace, action: request.action, reveal }),
       fields: { message: { label: 'Message', isOptional: true } },
       button: 'Roll back',
       command: ({ message }) =>

@@ -231,7 +231,6 @@ fn a_wrong_guess_gets_advice_in_place_of_a_similar_word() {
         ("registry register web --port 8081", "HOST:PORT"),
         ("backup create file", "snapshot save"),
         ("config status", "readers"),
-        ("config rollback shop --rev 1", "--release N"),
         ("config rollback shop 2", "--release N"),
     ] {
         let error = refusal(line);

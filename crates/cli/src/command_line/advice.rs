@@ -78,11 +78,7 @@ const ADVICE: [(&str, &[&str], &str); 26] = [
         &["status"],
         "`folkmoot config readers NAMESPACE` shows the release that each application runs",
     ),
-    (
-        "config rollback",
-        &["--rev", MASK],
-        "--release N selects a release; `folkmoot config history` lists them",
-    ),
+    ("config rollback", &[MASK], "--release N selects a release; `folkmoot config history` lists them"),
 ];
 
 /// Returns the word after the value of `--user`, where a user may put the password by mistake.

@@ -8,7 +8,7 @@ use std::hash::{DefaultHasher, Hash, Hasher as _};
 
 use bytes::Bytes;
 use folkmoot_client::recipes::config::{
-    Config, ItemChange, Lookup, NameKind, Publish, ReaderCounts, Release, ReleaseKind, Secrets,
+    Config, ItemChange, Lookup, NameKind, Publish, ReaderCounts, Release, ReleaseAction, Secrets, Staged,
 };
 use folkmoot_client::{Client, ErrorKind};
 use serde::Deserialize;
@@ -71,18 +71,14 @@ pub async fn states(caller: &Caller, filter: Filter) -> Result<States> {
 }
 
 async fn summary(config: Config) -> folkmoot_client::Result<Value> {
-    // The author of each release costs a request, so the older ones are read only if they can hold the rollout.
-    let mut releases = config.newest_releases(1).await?;
-    if releases.iter().any(keeps_rollout) {
-        releases = config.history().await?;
-    }
+    let releases = config.newest_releases(1).await?;
     let release = releases.first().map(|release| {
         json!({
             "number": release.number, "time_ms": release.time_ms,
             "message": short(release.message.as_bytes()), "author": short(release.author.as_bytes()),
         })
     });
-    let rollout = rollout_in_progress(&releases).map(|release| short(release.target.as_bytes()));
+    let rollout = config.staged().await?.map(|staged| short(staged.readers.as_bytes()));
 
     let readers = ReaderCounts::of(&config.readers().await?);
     Ok(json!({
@@ -111,8 +107,10 @@ pub async fn get(caller: &Caller, Namespace { namespace, reveal }: Namespace) ->
     let releases = config.history().await?;
     let state = state(&items, &releases);
 
-    let rollout = rollout_in_progress(&releases);
-    let items = with_staged(&config, items, rollout).await?;
+    let staged = config.staged().await?;
+    let rollout =
+        staged.as_ref().and_then(|staged| releases.iter().find(|release| release.number == staged.release));
+    let items = with_staged(items, staged);
 
     let secrets = if reveal { Secrets::default() } else { config.secrets().await? };
     let items = Value::from_iter(items.iter().map(|(path, Item { value, is_staged })| {
@@ -138,23 +136,16 @@ pub async fn get(caller: &Caller, Namespace { namespace, reveal }: Namespace) ->
 
 /// Returns the items as the readers of the rollout have them. A further change joins the rollout, so its edit must
 /// begin with the staged text.
-async fn with_staged(
-    config: &Config,
-    items: Vec<(String, Bytes)>,
-    rollout: Option<&Release>,
-) -> Result<BTreeMap<String, Item>> {
+fn with_staged(items: Vec<(String, Bytes)>, staged: Option<Staged>) -> BTreeMap<String, Item> {
     let items = items.into_iter().map(|(path, value)| (path, Item { value, is_staged: false }));
     let mut items = BTreeMap::from_iter(items);
-    if let Some(rollout) = rollout {
-        let show_secrets = true;
-        for ItemChange { path, after, .. } in config.diff(None, Some(rollout.number), show_secrets).await? {
-            match after {
-                Some(text) => items.insert(path, Item { value: text.into(), is_staged: true }),
-                None => items.remove(&path),
-            };
-        }
+    for (path, value) in staged.into_iter().flat_map(|staged| staged.items) {
+        match value {
+            Some(value) => items.insert(path, Item { value, is_staged: true }),
+            None => items.remove(&path),
+        };
     }
-    Ok(items)
+    items
 }
 
 /// Returns the text to show in place of an item; `None` if it has no secret.
@@ -170,19 +161,14 @@ pub fn hidden_text(secrets: &Secrets, path: &str, value: &[u8]) -> Option<String
 pub async fn values(caller: &Caller, Namespace { namespace, reveal }: Namespace) -> Result<Table> {
     let config = caller.store()?.config(namespace);
     let (items, _) = config.items().await?;
-    let releases = config.history().await?;
-    let show_secrets = true;
-    let staged = match rollout_in_progress(&releases) {
-        Some(rollout) => config.diff(None, Some(rollout.number), show_secrets).await?,
-        None => Vec::new(),
-    };
+    let staged = config.staged().await?;
     let secrets = if reveal { None } else { Some(config.secrets().await?) };
 
     // The sort is stable, so the staged text of an item follows the current one.
     let mut texts =
         Vec::from_iter(items.into_iter().map(|(path, value)| (path, Item { value, is_staged: false })));
-    for ItemChange { path, after, .. } in staged {
-        texts.extend(after.map(|text| (path, Item { value: text.into(), is_staged: true })));
+    for (path, value) in staged.into_iter().flat_map(|staged| staged.items) {
+        texts.extend(value.map(|value| (path, Item { value, is_staged: true })));
     }
     texts.sort_by(|(one, _), (other, _)| one.cmp(other));
 
@@ -191,17 +177,6 @@ pub async fn values(caller: &Caller, Namespace { namespace, reveal }: Namespace)
         table.add(&path, &value, secrets.as_ref(), is_staged);
     }
     Ok(table)
-}
-
-/// Returns whether a rollout continues after this release.
-fn keeps_rollout(release: &Release) -> bool {
-    matches!(release.kind, ReleaseKind::Schema | ReleaseKind::Outside)
-}
-
-/// Returns the rollout that no later release has ended. The releases are sorted newest first.
-fn rollout_in_progress(releases: &[Release]) -> Option<&Release> {
-    let last = releases.iter().find(|release| !keeps_rollout(release));
-    last.filter(|release| release.kind == ReleaseKind::Rollout)
 }
 
 /// Returns a text that changes with the configuration. A release from outside grows without a new number.
@@ -233,20 +208,34 @@ pub async fn diff(
     caller: &Caller,
     Diff { namespace, before, after, reveal, .. }: Diff,
 ) -> Result<Vec<ItemChange>> {
-    let mut changes = caller.store()?.config(namespace).diff(before, Some(after), reveal).await?;
+    let config = caller.store()?.config(namespace);
+    let show_secrets = true;
+    masked(&config, config.diff(before, Some(after), show_secrets).await?, reveal).await
+}
+
+/// Unless `reveal` is set, hides the secrets in changes, and the values that look like one although no schema marks them.
+async fn masked(config: &Config, changes: Vec<ItemChange>, reveal: bool) -> Result<Vec<ItemChange>> {
     if reveal {
         return Ok(changes);
     }
+    let secrets =
+        config.secrets().await?.guessing(|pointer, text| is_secret(pointer.as_bytes(), text.as_bytes()));
 
-    // An item may look like a secret, although no schema marks it.
-    for ItemChange { path, before, after } in &mut changes {
-        for text in [before, after].into_iter().flatten() {
-            if is_secret(path.as_bytes(), text.as_bytes()) {
+    let hide = |ItemChange { path, before, after }: ItemChange| {
+        let [old, new] = [&before, &after].map(|text| text.as_ref().map(String::as_bytes));
+        let mut change = secrets.change(&path, old, new);
+        // What remains is in a comment, or in a form that no single value shows.
+        for text in [&mut change.before, &mut change.after].into_iter().flatten() {
+            if is_secret(b"", text.as_bytes()) {
                 *text = MASK.into();
             }
         }
-    }
-    Ok(changes)
+        if change.before == change.after && change.after.as_deref() == Some(MASK) {
+            change.after = Some(format!("{MASK} (changed)"));
+        }
+        change
+    };
+    Ok(changes.into_iter().map(hide).collect())
 }
 
 #[derive(Deserialize)]
@@ -281,12 +270,12 @@ struct ValueEdit {
 
 impl ValueEdit {
     /// Fails unless the path leads into that item, because the publication would then change something else.
-    async fn add_to(self, publish: Publish, config: &Config, rollout: Option<&Release>) -> Result<Publish> {
+    async fn add_to(self, publish: Publish, config: &Config) -> Result<Publish> {
         let Self { item, path, profile, text } = self;
         let lookup = Lookup { kind: Some(NameKind::Path), profile };
 
         let (items, _) = config.items().await?;
-        let items = with_staged(config, items, rollout).await?;
+        let items = with_staged(items, config.staged().await?);
         let items = Vec::from_iter(items.into_iter().map(|(name, item)| (name, item.value)));
         if lookup.find(&items, &path)?.is_none_or(|found| found.item != item) {
             let text = format!("path does not lead to this value, edit its item path={path:?} item={item:?}");
@@ -301,13 +290,12 @@ impl ValueEdit {
     }
 }
 
-/// Turns a draft into a publication that is ready to run. Fails if a release was made since the edit began, other than
-/// one from outside.
+/// Turns a draft into a publication that is ready to run. It fails if the namespace has changed since the edit began.
 ///
 /// A secret must be encrypted before it reaches a member, so the publication refuses one in the clear.
 async fn publication(caller: &Caller, draft: Draft) -> Result<Publish> {
     let config = caller.store()?.config(draft.namespace).ciphertext_only();
-    let mut publish = config.publish().based_on(draft.based_on).message(draft.message);
+    let mut publish = config.publish().unchanged_since(draft.based_on).message(draft.message);
     for (path, text) in draft.items {
         publish = match text {
             Some(text) => publish.set_item(path, text),
@@ -315,16 +303,8 @@ async fn publication(caller: &Caller, draft: Draft) -> Result<Publish> {
         };
     }
 
-    // `based_on` covers neither the schema nor the end of a rollout.
-    let supersedes =
-        |release: &Release| release.kind != ReleaseKind::Outside && release.revision > draft.based_on;
-    let releases = config.history().await?;
-    if releases.iter().any(supersedes) {
-        return Err(superseded());
-    }
-
     if let Some(edit) = draft.value {
-        publish = edit.add_to(publish, &config, rollout_in_progress(&releases)).await?;
+        publish = edit.add_to(publish, &config).await?;
     }
     if let Some(schema) = &draft.schema {
         let schema = if schema.trim().is_empty() { None } else { Some(schema.as_str()) };
@@ -375,6 +355,51 @@ enum Action {
     Retry,
 }
 
+impl Action {
+    /// Returns the publication of this action; `None` for a retry, which makes no release.
+    fn publication(&self, config: &Config) -> Option<Publish> {
+        let action = match self {
+            Self::Promote => ReleaseAction::Promote,
+            Self::Abort => ReleaseAction::Abort,
+            Self::Rollback(to) => ReleaseAction::Rollback(Some(*to)),
+            Self::Retry => return None,
+        };
+        Some(config.action(action))
+    }
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Review {
+    #[serde(default, rename = "readable")]
+    _readable: IgnoredAny,
+    namespace: String,
+    action: Action,
+    reveal: bool,
+}
+
+/// Makes all checks of [`conclude`], and returns what it would change. Secrets are masked unless `reveal` is set.
+pub async fn review(
+    caller: &Caller,
+    Review { namespace, action, reveal, .. }: Review,
+) -> Result<Vec<ItemChange>> {
+    let config = caller.store()?.config(namespace).ciphertext_only();
+    let Some(publish) = action.publication(&config) else { return Ok(Vec::new()) };
+    let show_secrets = true;
+    let preview = publish.review(show_secrets).await?;
+
+    let mut changes = masked(&config, preview.items, reveal).await?;
+    if let Some(mut schema) = preview.schema {
+        for text in [&mut schema.before, &mut schema.after].into_iter().flatten() {
+            if !reveal && may_hold_secret(text) {
+                *text = MASK.into();
+            }
+        }
+        changes.push(schema);
+    }
+    Ok(changes)
+}
+
 /// Promotes or aborts the rollout, rolls back or retries, unless the configuration has changed since the user saw it.
 /// A retry makes no release.
 pub async fn conclude(
@@ -382,25 +407,20 @@ pub async fn conclude(
     Conclude { namespace, seen, message, action, .. }: Conclude,
 ) -> Result<Option<Release>> {
     let config = caller.store()?.config(namespace).ciphertext_only();
-    check_seen(&config, &seen).await?;
+    let revision = check_seen(&config, &seen).await?;
 
-    let release = match action {
-        Action::Promote => config.promote(&message).await?,
-        Action::Abort => config.abort(&message).await?,
-        Action::Rollback(to) => config.rollback(Some(to), &message).await?,
-        Action::Retry => {
-            config.retry().await?;
-            return Ok(None);
-        }
+    let Some(publish) = action.publication(&config) else {
+        config.retry().await?;
+        return Ok(None);
     };
-    Ok(Some(release))
+    Ok(publish.message(message).unchanged_since(revision).release().await?)
 }
 
-/// Fails with a conflict unless `seen` is the current [`state`] of the configuration.
-async fn check_seen(config: &Config, seen: &str) -> Result<()> {
-    let (items, _) = config.items().await?;
+/// Fails with a conflict unless `seen` is the current [`state`] of the configuration. Returns a revision with that state.
+async fn check_seen(config: &Config, seen: &str) -> Result<i64> {
+    let (items, revision) = config.items().await?;
     let releases = config.newest_releases(1).await?;
-    if state(&items, &releases) == seen { Ok(()) } else { Err(superseded()) }
+    if state(&items, &releases) == seen { Ok(revision) } else { Err(superseded()) }
 }
 
 #[derive(Deserialize)]

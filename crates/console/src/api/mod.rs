@@ -87,6 +87,7 @@ calls! {
     Read Worker config::values;
     Read Worker config::diff;
     Read Worker config::preview;
+    Read Worker config::review;
     Change Worker config::publish;
     Change Worker config::conclude;
     Change Worker config::delete;

@@ -121,12 +121,16 @@ fn the_vectors_of_release_rules_are_current() {
         cases.push(json!({"rule": "state", "is_open": first, "has_failure": second, "result": result}));
 
         for state in [ReleaseState::Pending, ReleaseState::Stable, ReleaseState::Failed] {
-            let start = Start { state, has_passed: first, has_other_cache: second };
-            let result = json!([start.needs_slot(), start.order(false), start.order(true)]);
-            cases.push(json!({"rule": "start", "start": start, "result": result}));
+            for is_running in [false, true] {
+                let start = Start { state, has_passed: first, has_other_cache: second, is_running };
+                let result = json!([start.needs_slot(), start.order(false), start.order(true)]);
+                cases.push(json!({"rule": "start", "start": start, "result": result}));
+            }
 
             for outcome in [Outcome::Checking, Outcome::Accepted, Outcome::Rejected, Outcome::FailedLater] {
-                for (has_check, needs_check) in PAIRS {
+                for ((has_check, needs_check), is_rollout) in
+                    PAIRS.into_iter().flat_map(|pair| [(pair, false), (pair, true)])
+                {
                     let evidence = Evidence {
                         state,
                         outcome,
@@ -134,6 +138,7 @@ fn the_vectors_of_release_rules_are_current() {
                         is_leaving: second,
                         has_check,
                         needs_check,
+                        is_rollout,
                     };
                     cases.push(json!({"rule": "decide", "evidence": evidence, "result": evidence.decide()}));
                 }

@@ -34,17 +34,22 @@ mod subscribing;
 pub use formats::item::{Reading, parse_as_written};
 #[doc(hidden)]
 pub use formats::marks::Marked;
+#[doc(hidden)]
+pub use formats::paths::DOCUMENT_SUFFIXES;
 pub use formats::paths::{Found, Lookup, NameKind};
 #[doc(hidden)]
 pub use formats::scalars::{OCTAL_ADVICE, is_ambiguous_octal};
 pub use namespace::Config;
-pub use publishing::publish::Publish;
+pub use publishing::preview::Preview;
 #[doc(hidden)]
 pub use publishing::publish::PublishOptions;
+pub use publishing::publish::{Publish, ReleaseAction};
 pub use publishing::purge::Purge;
 pub use publishing::responses::WaitProgress;
 pub use publishing::wait::Wait;
 pub use releases::history::Release;
+#[doc(hidden)]
+pub use releases::in_use::Staged;
 pub use releases::ledger::ReleaseKind;
 #[doc(hidden)]
 pub use releases::readers::ReaderCounts;

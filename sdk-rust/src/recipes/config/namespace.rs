@@ -14,6 +14,8 @@ pub(super) const STAGED: &str = "head.staged";
 pub(super) const STATE: &str = "head.state";
 pub(super) const ROLLOUT_STATE: &str = "head.state.rollout";
 pub(super) const SCHEMA: &str = "schema";
+/// The schema that the running rollout has replaced; empty if there was none.
+pub(super) const REPLACED_SCHEMA: &str = "schema.replaced";
 pub(super) const RECIPIENTS: &str = "age-recipients";
 pub(super) const RECORDS: &str = "releases/";
 pub(super) const VALUES: &str = "values/";

@@ -194,15 +194,26 @@ impl Rules {
             has_started && timeout(rest, check.wait_for(passes)).await.is_ok()
         };
 
+        let mut has_worked = works;
         loop {
             let outcome = if works { Ok(()) } else { Err(check.borrow().failure()) };
             verdict.send_replace(Some(outcome));
 
             // `is_up` follows the thresholds, so a single failed check need not end a good verdict.
             let has_changed = |state: &CheckState| if works { !state.is_up } else { passes(state) };
-            if check.wait_for(has_changed).await.is_err() {
-                return;
+            loop {
+                if check.wait_for(has_changed).await.is_err() {
+                    return;
+                }
+                // A command that has failed works again only after another period, because that clears its failure.
+                if works
+                    || !has_worked
+                    || timeout(self.min_uptime, check.wait_for(|state| !state.is_up)).await.is_err()
+                {
+                    break;
+                }
             }
+            has_worked = true;
             works = !works;
         }
     }

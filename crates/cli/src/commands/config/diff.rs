@@ -1,14 +1,15 @@
 //! `config diff`.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use folkmoot_client::recipes::config::{ItemChange, Secrets};
+use folkmoot_client::recipes::config::{ItemChange, Preview, Secrets};
 use serde_json::json;
 use similar::{Algorithm, ChangeTag};
 
-use super::{SecretArgs, content, note_missing};
+use super::encryption::KeyFileArgs;
+use super::{SecretArgs, content, folder, note_missing};
 use crate::context::Context;
 use crate::failure::{Failure, Result};
 use crate::output::{list, log_warnings, plain};
@@ -16,9 +17,9 @@ use crate::output::{list, log_warnings, plain};
 /// Time limit for finding a short diff. After it, the remaining lines are reported as replaced.
 const DIFF_TIME_MAX: Duration = Duration::from_secs(1);
 
-/// Compare two releases, two namespaces, or an item with a file: - marks old lines, + new ones
+/// Compare releases or namespaces, or the store with files: - marks old lines, + new ones
 ///
-/// Exit codes for a namespace or a file: 0 equal, 1 different, 2 error.
+/// Exit codes for a namespace, a folder or a file: 0 equal, 1 different, 2 error.
 #[derive(Args)]
 #[command(after_help = "\
 Examples:
@@ -26,20 +27,26 @@ Examples:
   folkmoot config diff gateway 7                   all changes since release 7
   folkmoot config diff gateway 7 9
   folkmoot config diff staging --against prod      - is prod, + is staging
+  folkmoot config diff gateway deploy/gateway      what `config apply` would do
   folkmoot config diff gateway limits.yaml limits.yaml
   sed s/10/20/ limits.yaml | folkmoot config diff gateway limits.yaml -")]
 pub(super) struct DiffArgs {
     /// Configuration namespace
     namespace: String,
-    /// Release, or item [default: the release before the newest]
+    /// Release, folder, or item [default: the release before the newest]
     old: Option<String>,
     /// Release, or file; - for standard input [default: the newest release]
     new: Option<String>,
     /// Compare with the items of this namespace, as the old ones
     #[arg(long, value_name = "NAMESPACE", conflicts_with_all = ["old", "new"])]
     against: Option<String>,
+    /// With a folder, also compare the schema with this file (experimental)
+    #[arg(long, value_name = "FILE", requires = "old", conflicts_with = "new")]
+    schema: Option<PathBuf>,
     #[command(flatten)]
     secrets: SecretArgs,
+    #[command(flatten)]
+    key: KeyFileArgs,
 }
 
 impl DiffArgs {
@@ -50,7 +57,7 @@ impl DiffArgs {
 
         // Arguments that are numbers, or absent, select releases. Others name an item and a file.
         let number = |text: &Option<String>| text.as_deref().map(str::parse).transpose();
-        if let (Ok(old), Ok(new)) = (number(&self.old), number(&self.new)) {
+        if let (Ok(old), Ok(new), None) = (number(&self.old), number(&self.new), &self.schema) {
             let store = context.store().await?;
             let config = store.config(&self.namespace);
             let changes = config.diff(old, new, self.secrets.show_secrets).await?;
@@ -60,11 +67,34 @@ impl DiffArgs {
             return print(context, &changes);
         }
 
-        let (Some(path), Some(file)) = (&self.old, &self.new) else {
-            let why = "expected numbers of releases, an item and a file, or --against NAMESPACE";
-            return Err(Failure::usage(why));
-        };
-        exit_like_diff(self.compare(context, path, file).await)
+        exit_like_diff(match (&self.old, &self.new) {
+            (Some(path), Some(file)) => self.compare(context, path, file).await,
+            (Some(dir), None) if Path::new(dir).is_dir() => {
+                self.compare_folder(context, Path::new(dir)).await
+            }
+            _ => Err(Failure::usage(
+                "expected numbers of releases, a folder, an item and a file, or --against NAMESPACE",
+            )),
+        })
+    }
+
+    /// Prints what `config apply` would change, and returns whether that is nothing.
+    async fn compare_folder(&self, context: &Context, dir: &Path) -> Result<bool> {
+        log_warnings();
+        let config = self.key.apply(context.store().await?.config(&self.namespace));
+        // Without its schema, the diff would show the folder's secrets.
+        if config.items().await?.0.is_empty() && config.history().await?.is_empty() {
+            let why = "configuration namespace does not exist, check its name";
+            return Err(Failure::new(format!("{why}; namespace={:?}", self.namespace)));
+        }
+        let mut publish = folder::add_to(config.publish(), folder::read(dir)?);
+        if let Some(file) = &self.schema {
+            publish = publish.schema(Some(&content(file)?));
+        }
+
+        let preview = publish.compare(self.secrets.show_secrets).await?;
+        print_preview(context, &preview)?;
+        Ok(preview.items.is_empty() && preview.schema.is_none())
     }
 
     /// Prints how the namespace differs from `base`, and returns whether their items are equal.
@@ -86,8 +116,8 @@ impl DiffArgs {
         let mut is_same = stored == Some(&local);
         // The file may have a mask or the secret itself in place of a ciphertext.
         if !is_same && stored.is_some_and(|stored| Secrets::is_encrypted(path, stored)) {
-            let publish = store.config(&self.namespace).publish().set_item(path, &local);
-            is_same = publish.preview(false).await.is_ok_and(|changes| changes.is_empty());
+            let publish = self.key.apply(store.config(&self.namespace)).publish().set_item(path, &local);
+            is_same = publish.compare(false).await.is_ok_and(|preview| preview.items.is_empty());
         }
 
         let secrets = self.secrets.of(&store, &self.namespace).await?;
@@ -120,8 +150,13 @@ fn exit_like_diff(is_same: Result<bool>) -> Result<()> {
     }
 }
 
+/// Prints the changed items of a preview, followed by its schema.
+pub(super) fn print_preview(context: &Context, preview: &Preview) -> Result<()> {
+    print(context, &Vec::from_iter(preview.items.iter().chain(&preview.schema).cloned()))
+}
+
 /// Prints the changes as a diff, each item below a `---` and a `+++` line.
-pub(super) fn print(context: &Context, changes: &[ItemChange]) -> Result<()> {
+fn print(context: &Context, changes: &[ItemChange]) -> Result<()> {
     let item = |change: &ItemChange| {
         let name = |text: &Option<String>| if text.is_some() { &change.path } else { "/dev/null" };
         [format!("--- {}", name(&change.before)), format!("+++ {}", name(&change.after))]

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use folkmoot_client::recipes::config::{DOCUMENT_SUFFIXES, Publish};
+
 use super::{content, unreadable};
 use crate::failure::{Failure, Result};
 use crate::output::note;
@@ -65,6 +67,26 @@ fn reason_to_skip(name: &str) -> Option<&'static str> {
     }
 }
 
+/// Returns a file whose name is that of a document with a tail, as in `db.yaml.1`, and that document.
+///
+/// Such a file would be one plain value, in which no schema finds the secrets. It may be meant, so it isn't skipped.
+fn find_copy(items: &BTreeMap<String, String>) -> Option<(&str, &str)> {
+    let is_document = |path: &str| {
+        let suffix = path.rsplit_once('.').map_or("", |(_, suffix)| suffix);
+        DOCUMENT_SUFFIXES.iter().any(|known| known.eq_ignore_ascii_case(suffix))
+    };
+    items.keys().filter(|path| !is_document(path)).find_map(|path| {
+        let mut starts =
+            path.match_indices(|letter: char| !letter.is_alphanumeric()).map(|(end, _)| &path[..end]);
+        Some((&**path, starts.find(|start| is_document(start) && items.contains_key(*start))?))
+    })
+}
+
+/// Makes a publication replace all items by those of a folder.
+pub fn add_to(publish: Publish, items: BTreeMap<String, String>) -> Publish {
+    items.into_iter().fold(publish.replace(), |publish, (path, text)| publish.set(path, text))
+}
+
 /// Returns the text of each item below `dir`, by its relative path.
 pub fn read(dir: &Path) -> Result<BTreeMap<String, String>> {
     let mut items = BTreeMap::new();
@@ -100,12 +122,32 @@ pub fn read(dir: &Path) -> Result<BTreeMap<String, String>> {
             }
         }
     }
+
+    if let Some((copy, original)) = find_copy(&items) {
+        let why =
+            format!("file looks like a copy of {original:?}, and may hold its secrets; delete or rename it");
+        return Err(unreadable(&dir.join(copy), why));
+    }
     Ok(items)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_name_with_a_tail_is_a_copy_only_beside_its_document() {
+        let is_copy = |names: [&str; 2]| {
+            find_copy(&names.map(|name| (name.to_owned(), String::new())).into()).is_some()
+        };
+        for tail in [".1", ".save.1", ".20270105", ".bak2", "-old", ".txt", " (2)"] {
+            assert!(is_copy(["a/db.yaml", &format!("a/db.yaml{tail}")]), "{tail}");
+            assert!(!is_copy(["db.yaml", &format!("a/db.yaml{tail}")]), "{tail}");
+        }
+        for names in [["app.env", "app.env.yaml"], ["a.json", "a.jsonc"], ["db", "db.host"]] {
+            assert!(!is_copy(names), "{names:?}");
+        }
+    }
 
     #[test]
     fn leftovers_are_skipped_and_items_with_similar_names_are_not() {

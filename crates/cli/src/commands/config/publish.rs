@@ -4,7 +4,9 @@ use std::path::{Path, PathBuf};
 
 use clap::{ArgGroup, Args, Subcommand};
 use folkmoot_client::Client;
-use folkmoot_client::recipes::config::{Config, ItemChange, Lookup, Publish, Release, ReleaseKind, Secrets};
+use folkmoot_client::recipes::config::{
+    Config, Lookup, Publish, Release, ReleaseAction, ReleaseKind, Secrets,
+};
 use serde_json::{Value, json};
 
 use super::encryption::{KeyFileArgs, PinArgs};
@@ -142,10 +144,15 @@ Examples:
         change: ChangeArgs,
     },
     /// Publish the values of the rollout to all readers
-    #[command(after_help = "Examples:\n  folkmoot config promote gateway --wait")]
+    #[command(after_help = "\
+Examples:
+  folkmoot config promote gateway --dry-run        checks, and prints the diff
+  folkmoot config promote gateway --rev 41 --wait  only if unchanged since 41")]
     Promote {
         /// Configuration namespace
         namespace: String,
+        #[command(flatten)]
+        preview: PreviewArgs,
         #[command(flatten)]
         release: ReleaseArgs,
     },
@@ -154,6 +161,8 @@ Examples:
     Abort {
         /// Configuration namespace
         namespace: String,
+        #[command(flatten)]
+        preview: PreviewArgs,
         #[command(flatten)]
         release: ReleaseArgs,
     },
@@ -235,6 +244,9 @@ pub(super) struct PreviewArgs {
     /// In the diff, print the values that the schema marks as secret (experimental)
     #[arg(long, requires = "dry_run")]
     show_secrets: bool,
+    /// Reject the change if the namespace was modified after this revision, as printed by --dry-run or get -w json
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(i64).range(1..))]
+    rev: Option<i64>,
 }
 
 /// Options of a release that changes items.
@@ -259,9 +271,6 @@ pub(super) struct ChangeArgs {
     keep: Option<u16>,
     #[command(flatten)]
     preview: PreviewArgs,
-    /// Reject the change if the namespace was modified after this revision, as printed by get -w json
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(i64).range(1..))]
-    rev: Option<i64>,
     /// Overwrite concurrent changes (experimental)
     #[arg(long, conflicts_with = "rev")]
     force: bool,
@@ -335,9 +344,7 @@ impl PublishCommand {
                         "the release deletes the items that have no file; namespace={namespace:?} count={without_file}"
                     ));
                 }
-                let publish = files
-                    .into_iter()
-                    .fold(config.publish().replace(), |all, (path, text)| all.set(path, text));
+                let publish = folder::add_to(config.publish(), files);
                 change.run(context, &config, publish, Some(revision)).await
             }
             Self::Rollout { namespace, change } => {
@@ -350,22 +357,15 @@ impl PublishCommand {
                 if to.is_none() {
                     refuse_second_rollback(&config).await?;
                 }
-                if preview.dry_run {
-                    let changes = config.preview_rollback(to, preview.show_secrets).await?;
-                    return release.print_preview(context, &changes);
-                }
-                let published = config.rollback(to, &release.message).await?;
-                release.finish(context, &config, published).await
+                preview.run(context, &config, config.action(ReleaseAction::Rollback(to)), &release).await
             }
-            Self::Promote { namespace, release } => {
+            Self::Promote { namespace, preview, release } => {
                 let config = release.config(&store, &namespace);
-                let published = config.promote(&release.message).await?;
-                release.finish(context, &config, published).await
+                preview.run(context, &config, config.action(ReleaseAction::Promote), &release).await
             }
-            Self::Abort { namespace, release } => {
+            Self::Abort { namespace, preview, release } => {
                 let config = release.config(&store, &namespace);
-                let published = config.abort(&release.message).await?;
-                release.finish(context, &config, published).await
+                preview.run(context, &config, config.action(ReleaseAction::Abort), &release).await
             }
             Self::Retry { namespace, wait } => {
                 let config = store.config(&namespace);
@@ -424,25 +424,42 @@ impl ChangeArgs {
         if !self.recipients.is_empty() {
             publish = publish.recipients(&self.recipients);
         }
-        if !self.force
-            && let Some(revision) = self.rev.or(revision)
-        {
+        if let Some(revision) = revision.filter(|_| !self.force && self.preview.rev.is_none()) {
             publish = publish.based_on(revision);
         }
-        let schema = self.schema.as_deref().map(content).transpose()?;
-        if let Some(schema) = &schema {
-            publish = publish.schema(Some(schema));
+        if let Some(file) = &self.schema {
+            publish = publish.schema(Some(&content(file)?));
+        }
+        self.preview.run(context, config, publish, &self.release).await
+    }
+}
+
+impl PreviewArgs {
+    /// Publishes, or with `--dry-run` prints what that would change.
+    async fn run(
+        &self,
+        context: &Context,
+        config: &Config,
+        mut publish: Publish,
+        release: &ReleaseArgs,
+    ) -> Result<()> {
+        if let Some(revision) = self.rev {
+            publish = publish.unchanged_since(revision);
+        }
+        if !self.dry_run {
+            return release.run(context, config, publish).await;
         }
 
-        if !self.preview.dry_run {
-            return self.release.run(context, config, publish).await;
+        let preview = publish.message(&release.message).review(self.show_secrets).await?;
+        if release.wait.is_requested() {
+            note("a dry run waits for no reader, so their validators have not checked the change");
         }
-
-        let changes = publish.message(&self.release.message).preview(self.preview.show_secrets).await?;
-        if schema.is_some() && schema != config.schema().await? {
-            note("the schema would change too");
+        if preview.ends_rollout {
+            note("the running rollout would end too");
         }
-        self.release.print_preview(context, &changes)
+        diff::print_preview(context, &preview)?;
+        note(&format!("to make exactly this change, pass --rev {}", preview.revision));
+        Ok(())
     }
 }
 
@@ -485,13 +502,6 @@ impl ReleaseArgs {
             || json!({ "revision": revision, "release": number }),
         )?;
         self.wait.run(config, revision, Some(number)).await
-    }
-
-    fn print_preview(&self, context: &Context, changes: &[ItemChange]) -> Result<()> {
-        if self.wait.is_requested() {
-            note("a dry run waits for no reader, so their validators have not checked the change");
-        }
-        diff::print(context, changes)
     }
 }
 

@@ -4,7 +4,9 @@ use std::io::{self, IsTerminal as _};
 
 use clap::{Args, Subcommand, ValueEnum};
 use folkmoot_client::Client;
-use folkmoot_client::recipes::config::{ConfigBuilder, ConfigEvent, ConfigWatch, Lookup, Reading, Secrets};
+use folkmoot_client::recipes::config::{
+    Config, ConfigBuilder, ConfigEvent, ConfigWatch, Lookup, Reading, Secrets,
+};
 use serde_json::{Map, Value, json};
 
 use super::{
@@ -99,6 +101,7 @@ impl ReadCommand {
             Self::Get { namespace, tree: true, selection, secrets, .. } => {
                 let view = TreeView { store: context.store().await?, namespace, selection, secrets };
                 let current = view.open().await?.current();
+                note_deviations(&view.store.config(&view.namespace), None).await;
                 let tree = view.shown(&current, &view.read_secrets().await?).await?;
                 context.printer.print(|| plain::lines([format!("{tree:#}")]), || tree.clone())
             }
@@ -152,6 +155,7 @@ async fn get(
     let secrets = secrets.of(&store, namespace).await?;
 
     let Some(path) = path else {
+        note_deviations(&config, None).await;
         if show_secrets {
             items = config.decrypt(items).await?;
         }
@@ -169,6 +173,7 @@ async fn get(
 
     let find = |items: &[_]| lookup.find(items, &path)?.ok_or_else(|| no_item(&path));
     let mut found = find(&items)?;
+    note_deviations(&config, Some(&found.item)).await;
     // A value beside an encrypted one needs no key.
     if show_secrets && Secrets::needs_key(&found) {
         items.retain(|(item, _)| *item == found.item);
@@ -188,6 +193,12 @@ async fn get(
     context
         .printer
         .print(|| [value, end].concat(), || with_value(json!({ "path": path, "revision": revision }), value))
+}
+
+/// Says if readers may run other values than those that are printed.
+async fn note_deviations(config: &Config, item: Option<&str>) {
+    // Plain keys have no releases, and a user may be allowed to read only the items.
+    config.deviations(item).await.iter().flatten().for_each(|sentence| note(sentence));
 }
 
 /// Returns the part of a changed path that may be printed. A masked secret is a string in `tree`, and the path ends

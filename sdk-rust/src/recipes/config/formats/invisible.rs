@@ -24,22 +24,40 @@ fn after_indicator(text: &str) -> Option<usize> {
     after_dash.into_iter().chain(after_colons).find(|at| text[*at..].starts_with(is_invisible))
 }
 
+/// Names the character at the offset `at`, and its line.
+fn describe(text: &str, at: usize, place: &str) -> String {
+    let code = text[at..].chars().next().map_or(0, u32::from);
+    let name = if code == 0xa0 { "a no-break space" } else { "an invisible character" };
+    format!("{name}, U+{code:04X}, is {place} line={}", text[..at].split('\n').count())
+}
+
 /// Fails if a key, or a value without quotes, begins or ends with an invisible character.
 pub(crate) fn check(path: &str, bytes: &[u8]) -> Result<()> {
     let suffix = item::suffix(path);
+    let Ok(whole) = str::from_utf8(bytes) else { return Ok(()) };
+    if suffix == "env" && whole.split("\r\n").any(|line| line.contains('\r')) {
+        let why =
+            format!("a line ends with a carriage return alone, save the file with LF or CRLF path={path:?}");
+        return Err(Error::new(ErrorKind::InvalidConfig, why));
+    }
     if bytes.is_ascii() || suffix == "txt" {
         return Ok(());
     }
+
+    let documents = match (item::parse(path, bytes, Reading::Written), whole.trim_start_matches('\u{feff}')) {
+        (Ok(item), _) => item.documents,
+        (Err(error), text) => {
+            let Some(at) = text.find(is_invisible) else { return Ok(()) };
+            let why =
+                format!("{}; the cause may be that {}", error.message(), describe(text, at, "in the file"));
+            return Err(Error::new(ErrorKind::InvalidConfig, why));
+        }
+    };
     let Some(ItemText { text, slots, .. }) = ItemText::new(path, bytes) else { return Ok(()) };
-    let refuse = |at: usize, place: &str| {
-        let code = text[at..].chars().next().map_or(0, u32::from);
-        let name = if code == 0xa0 { "a no-break space" } else { "an invisible character" };
-        let line = text[..at].split('\n').count();
-        let why = format!("{name}, U+{code:04X}, is {place} line={line} path={path:?}");
-        Err(Error::new(ErrorKind::InvalidConfig, why))
+    let refuse = |at, place| {
+        Err(Error::new(ErrorKind::InvalidConfig, format!("{} path={path:?}", describe(text, at, place))))
     };
 
-    let documents = item::parse(path, bytes, Reading::Written)?.documents;
     let mut pending = Vec::from_iter(documents.iter().map(|document| &document.value));
     while let Some(value) = pending.pop() {
         pending.extend(value.as_array().into_iter().flatten());
@@ -74,6 +92,12 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_carriage_return_alone_does_not_hide_the_variables_after_it() {
+        check("a.env", b"# a comment\rA=1\r").unwrap_err();
+        check("a.env", b"# a comment\r\nA=1\r\n").unwrap();
+    }
+
+    #[test]
     fn an_invisible_character_is_named_unless_it_is_clearly_meant() {
         for (character, code) in [('\u{a0}', "U+00A0"), ('\u{200b}', "U+200B"), ('\u{3000}', "U+3000")] {
             let check =
@@ -81,6 +105,8 @@ mod tests {
             for (path, text) in [
                 ("a.yaml", "db:\n__pool: 20"),
                 ("a.yaml", "db:\n  pool:_20"),
+                ("a.yaml", "db:\n  host:_a\n  b: 1\n"),
+                ("a.toml", "[db]\npool_= 1"),
                 ("a.yaml", "db:\n  -_a"),
                 ("a.yaml", "a: 1\nb: [false_]"),
                 ("a.json", "{\"a\": [\n{\"b_\": 1}]}"),
@@ -97,7 +123,7 @@ mod tests {
 
             for (path, text) in [
                 ("a.yaml", "a_b: c_d\ne: '_f:_g'\nh: |\n  _i:_j\n"),
-                ("a.json", r#"{"\u00a0": "_", "❤️": 1, " ": 2}"#),
+                ("a.json", r#"{"\u00a0k": "_", "❤️": 1, " ": 2}"#),
                 ("a.txt", "_"),
             ] {
                 check(path, text).unwrap();

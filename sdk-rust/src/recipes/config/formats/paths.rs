@@ -15,7 +15,7 @@ use super::{pointers, spring};
 use crate::error::{Error, ErrorKind, Result};
 
 /// The suffixes of the formats that can hold several values.
-const DOCUMENT_SUFFIXES: [&str; 6] = ["json", "toml", "yaml", "yml", "properties", "env"];
+pub const DOCUMENT_SUFFIXES: [&str; 6] = ["json", "toml", "yaml", "yml", "properties", "env"];
 
 /// What a name such as `app.env` refers to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

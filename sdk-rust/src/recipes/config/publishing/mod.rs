@@ -1,10 +1,12 @@
 //! Writes and deletes releases, and waits for their readers.
 
+pub(super) mod preview;
 pub(super) mod publish;
 pub(super) mod purge;
 mod recipients;
 mod removal;
 pub(super) mod responses;
 mod retry;
+mod rollouts;
 mod unused;
 pub(super) mod wait;

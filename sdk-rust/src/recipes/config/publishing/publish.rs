@@ -1,12 +1,14 @@
 //! Writes releases. Each kind takes the same steps: read the namespace, plan, check, encrypt, and commit if it is
 //! unchanged.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
 use super::purge::purge_item;
 use super::removal::{Eviction, exceeds_quota};
+use super::rollouts;
 use crate::backoff::Backoff;
 use crate::error::{Error, ErrorKind, Result};
 use crate::kv::{Compare, Delete, Get, Is, KeyValue, Keys, Op, Put, Txn};
@@ -15,16 +17,16 @@ use crate::recipes::config::formats::paths::Lookup;
 use crate::recipes::config::formats::tree::{self, Changes, Items};
 use crate::recipes::config::formats::{invisible, item};
 use crate::recipes::config::namespace::{
-    Config, HEAD, RECIPIENTS, RECORDS, SCHEMA, STAGED, VALUES, items_prefix,
+    Config, HEAD, RECIPIENTS, RECORDS, REPLACED_SCHEMA, SCHEMA, STAGED, VALUES, items_prefix,
 };
-use crate::recipes::config::releases::history::{self, Release, Snapshot};
+use crate::recipes::config::releases::history::{Release, Snapshot};
 use crate::recipes::config::releases::ledger::{self, Head, Ledger, Record, ReleaseKind, Rollout};
 use crate::recipes::config::releases::states::{Findings, Track};
 use crate::recipes::config::rules::ReleaseState;
 use crate::recipes::config::secrets::cipher::{Keyring, Recipients, is_ciphertext};
 use crate::recipes::config::secrets::encryption::{self, Encryption};
 use crate::recipes::config::secrets::keys::KeyOptions;
-use crate::recipes::config::secrets::masking::{ItemChange, Secrets};
+use crate::recipes::config::secrets::masking::Secrets;
 use crate::recipes::config::secrets::misplaced::{self, Misplaced};
 use crate::recipes::config::secrets::schema;
 use crate::recipes::keys::check_new_name;
@@ -67,11 +69,22 @@ enum Action {
     Abort,
 }
 
+/// A release that supplies no items. See [`Config::action`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReleaseAction {
+    /// [`Config::rollback`], to this release.
+    Rollback(Option<i64>),
+    /// [`Config::promote`].
+    Promote,
+    /// [`Config::abort`].
+    Abort,
+}
+
 /// A batch of item changes that take effect together.
 #[derive(Clone)]
 #[must_use = "nothing is published until it is committed"]
 pub struct Publish {
-    config: Config,
+    pub(super) config: Config,
     action: Action,
     /// New values by item or by dotted path.
     changes: Changes,
@@ -83,6 +96,8 @@ pub struct Publish {
     /// New recipients, or the fault in their list.
     recipients: Option<Result<Recipients>>,
     options: PublishOptions,
+    /// The revision after which nothing may have changed.
+    reviewed: Option<i64>,
     /// Describes two calls of the builder that cannot both take effect.
     contradiction: Option<String>,
 }
@@ -96,14 +111,16 @@ impl std::fmt::Debug for Publish {
 
 /// The effect of a publication on a snapshot.
 #[derive(Clone)]
-struct Plan {
-    kind: ReleaseKind,
+pub(super) struct Plan {
+    pub kind: ReleaseKind,
     /// The release that a rollback restores.
     restored: Option<i64>,
     /// The items that the readers of the release receive.
-    items: Items,
+    pub items: Items,
     /// The rollout that runs afterwards.
     rollout: Option<Rollout>,
+    /// The items for the readers of a running rollout, if a release for all readers reaches them too.
+    staged: Option<Items>,
 }
 
 impl Config {
@@ -119,6 +136,7 @@ impl Config {
             schema: None,
             recipients: None,
             options,
+            reviewed: None,
             contradiction: None,
         }
     }
@@ -136,13 +154,13 @@ impl Config {
     /// Publishes the values of the rollout to all readers.
     ///
     /// # Errors
-    /// [`FailedPrecondition`](ErrorKind::FailedPrecondition) without a rollout, or if it has failed; otherwise as for
-    /// [`Publish::commit`].
+    /// [`FailedPrecondition`](ErrorKind::FailedPrecondition) without a rollout, if it has failed, or if a plain
+    /// put has changed one of its items; otherwise as for [`Publish::commit`].
     pub async fn promote(&self, message: &str) -> Result<Release> {
         self.publish().message(message).perform(Action::Promote).await
     }
 
-    /// Ends the rollout. Its readers return to the items of all others.
+    /// Ends the rollout. Its readers return to the items of all others, and a schema that it has replaced returns.
     ///
     /// # Errors
     /// [`FailedPrecondition`](ErrorKind::FailedPrecondition) without a rollout.
@@ -150,12 +168,17 @@ impl Config {
         self.publish().message(message).perform(Action::Abort).await
     }
 
-    /// Makes all checks of [`Config::rollback`], and returns the items that would change. Writes nothing.
-    pub async fn preview_rollback(&self, to: Option<i64>, show_secrets: bool) -> Result<Vec<ItemChange>> {
-        Publish { action: Action::Rollback(to), ..self.publish() }.preview(show_secrets).await
+    /// Starts a rollback, a promotion or an abort, to [review](Publish::review) it before it's committed.
+    pub fn action(&self, action: ReleaseAction) -> Publish {
+        let action = match action {
+            ReleaseAction::Rollback(to) => Action::Rollback(to),
+            ReleaseAction::Promote => Action::Promote,
+            ReleaseAction::Abort => Action::Abort,
+        };
+        Publish { action, ..self.publish() }
     }
 
-    /// Takes back the release that was written at `revision`. Fails with `Conflict` unless it is still the newest.
+    /// Returns from the release at `revision` to the stable one. Fails with `Conflict` unless it is still the newest.
     pub(super) async fn revert(&self, revision: i64) -> Result<Release> {
         // The release may have brought a schema that the old items violate.
         let before = self.client.get(Get::new(self.own_key(SCHEMA)?).at_revision(revision - 1)).await;
@@ -288,7 +311,8 @@ fn oldest_kept_release(head: &Head, number: i64, keep: Option<i64>) -> i64 {
     let oldest_by_count = if number > keep { number - keep + 1 } else { 0 };
 
     // The steps of a rollout must not evict the release to which a rollback returns.
-    let oldest_wanted = oldest_by_count.min(head.release);
+    let in_use = head.rollout.as_ref().map_or(head.release, |rollout| rollout.release.min(head.release));
+    let oldest_wanted = oldest_by_count.min(in_use);
 
     // A larger `keep` cannot bring back releases that have expired.
     oldest_wanted.max(head.oldest)
@@ -438,7 +462,7 @@ impl Publish {
     }
 
     /// Publishes only to the readers with this label, until [`Config::promote`] or [`Config::abort`]. The label `id` is
-    /// a reader's id. During a rollout, the publication adds its changes, and selects the readers anew.
+    /// a reader's id. During a rollout, a publication adds its changes to it, or selects other readers for it.
     pub fn label(mut self, name: impl Into<String>, value: impl Into<String>) -> Self {
         let name = name.into();
         let value = value.into();
@@ -469,6 +493,13 @@ impl Publish {
         self
     }
 
+    /// Like [`Publish::based_on`], but any change counts, also one of the schema or of a rollout. So the commit does
+    /// just what a [review](Publish::review) at this revision has shown.
+    pub fn unchanged_since(mut self, revision: i64) -> Self {
+        self.reviewed = Some(revision);
+        self
+    }
+
     /// Publishes the changes as a release, unless they change nothing. Returns a revision that has them.
     ///
     /// # Errors
@@ -476,7 +507,8 @@ impl Publish {
     ///   violates the schema; or a secret cannot be encrypted.
     /// - [`Conflict`](ErrorKind::Conflict): an item was changed after the revision passed to [`Publish::based_on`],
     ///   or all 64 attempts raced with another writer.
-    /// - [`FailedPrecondition`](ErrorKind::FailedPrecondition): a rollout is running, and this is not a part of it;
+    /// - [`FailedPrecondition`](ErrorKind::FailedPrecondition): this would change a running rollout's values or
+    ///   readers without naming them;
     ///   or the recipients are not the [expected ones](Config::expect_recipients).
     /// - [`InvalidArgument`](ErrorKind::InvalidArgument): the publication is empty, has an invalid path, has two values
     ///   for one item or label, or changes more than 120 items or 700 KiB.
@@ -520,19 +552,14 @@ impl Publish {
         Ok(())
     }
 
-    /// Makes all checks of [`Publish::commit`], and returns the items that would change. Writes nothing.
-    pub async fn preview(&self, show_secrets: bool) -> Result<Vec<ItemChange>> {
-        self.check_arguments()?;
-        let snapshot = self.config.snapshot().await?;
-        let Some((plan, _)) = self.prepare(&snapshot).await? else { return Ok(Vec::new()) };
-
-        // An abort changes items only for the readers of the rollout.
-        let old = match plan.kind {
-            ReleaseKind::Abort => snapshot.items_with_staged(),
-            _ => snapshot.items.clone(),
-        };
-        let secrets = if show_secrets { Secrets::default() } else { self.secrets(&snapshot) };
-        Ok(history::item_changes(&old, &plan.items, &secrets))
+    /// Adds what the action implies in this namespace: a rollout that is taken back takes its schema with it.
+    pub(super) fn completed(&self, snapshot: &Snapshot) -> Cow<'_, Self> {
+        match &snapshot.replaced_schema {
+            Some(schema) if !matches!(self.action, Action::Change | Action::Promote) => {
+                Cow::Owned(Self { schema: Some(schema.clone()), ..self.clone() })
+            }
+            _ => Cow::Borrowed(self),
+        }
     }
 
     /// Publishes an action other than a change of items, and returns its release.
@@ -556,12 +583,13 @@ impl Publish {
             {
                 break;
             }
-            let Some((plan, secrets)) = self.prepare(&snapshot).await? else {
+            let publish = self.completed(&snapshot);
+            let Some((plan, secrets)) = publish.prepare(&snapshot).await? else {
                 Box::pin(self.purge_plaintext(&snapshot)).await;
                 return Ok((snapshot.revision, None));
             };
 
-            if self.write_within_quota(&mut snapshot, &plan, &secrets).await? {
+            if publish.write_within_quota(&mut snapshot, &plan, &secrets).await? {
                 if let Err(error) = config.delete_expired(&snapshot).await {
                     tracing::debug!(%error, "old releases remain until the next publication");
                 }
@@ -645,12 +673,12 @@ impl Publish {
 
     /// Returns the namespace's schema after this publication: the new one, or else the stored one; `None` if it has
     /// none.
-    fn schema_after<'a>(&'a self, snapshot: &'a Snapshot) -> Option<&'a Bytes> {
+    pub(super) fn schema_after<'a>(&'a self, snapshot: &'a Snapshot) -> Option<&'a Bytes> {
         self.schema.as_ref().unwrap_or(&snapshot.schema).as_ref()
     }
 
     /// Returns the secrets before and after this publication. Each result has its own budget of work.
-    fn secrets(&self, snapshot: &Snapshot) -> Secrets {
+    pub(super) fn secrets(&self, snapshot: &Snapshot) -> Secrets {
         snapshot.secrets(self.schema.as_ref().and_then(Option::as_ref))
     }
 
@@ -673,7 +701,7 @@ impl Publish {
     }
 
     /// Checks the builder's arguments, as far as that is possible without the store.
-    fn check_arguments(&self) -> Result<()> {
+    pub(super) fn check_arguments(&self) -> Result<()> {
         if let Some(contradiction) = &self.contradiction {
             return Err(Error::invalid(contradiction.clone()));
         }
@@ -742,7 +770,7 @@ impl Publish {
     /// Returns the checked plan with the items to store, and the places of the secrets; `None` if nothing would change.
     ///
     /// Each release and each preview passes here, so no secret reaches a namespace with recipients in the clear (CF-24).
-    async fn prepare(&self, snapshot: &Snapshot) -> Result<Option<(Plan, BTreeSet<String>)>> {
+    pub(super) async fn prepare(&self, snapshot: &Snapshot) -> Result<Option<(Plan, BTreeSet<String>)>> {
         let mut plan = self.plan(snapshot).await?;
         self.check_new_names(snapshot, &plan)?;
         let mut secrets = None;
@@ -754,6 +782,11 @@ impl Publish {
             if !recipients.is_empty() || snapshot.recipients.is_some() || has_ciphertext() {
                 secrets = Some(Box::pin(self.check_and_encrypt(snapshot, &mut plan, recipients)).await?);
             }
+        }
+
+        if let Some(items) = plan.staged.take() {
+            plan.staged =
+                Some(Box::pin(self.prepare_staged(snapshot, &plan, items, secrets.is_some())).await?);
         }
 
         if !self.has_effect(snapshot, &plan)? {
@@ -773,6 +806,28 @@ impl Publish {
         }
         self.check_misplaced_secrets(snapshot, &plan)?;
         Ok(Some((plan, secrets)))
+    }
+
+    /// Checks the items for the readers of the running rollout, and returns them as they're stored. They differ from
+    /// the prepared ones of `main` only where the rollout has staged an item.
+    async fn prepare_staged(
+        &self,
+        snapshot: &Snapshot,
+        main: &Plan,
+        items: Items,
+        encrypts: bool,
+    ) -> Result<Items> {
+        let staged = snapshot.staged.keys().map(|path| (path.clone(), items.get(path).cloned())).collect();
+        let items = ledger::changed(main.items.clone(), &staged);
+        let mut plan =
+            Plan { kind: ReleaseKind::Promote, restored: None, items, rollout: None, staged: None };
+        if encrypts {
+            let recipients = self.config.trusted_recipients(snapshot, self.new_recipients())?;
+            self.check_and_encrypt(snapshot, &mut plan, recipients).await?;
+        } else {
+            self.check(snapshot, &plan).await?;
+        }
+        Ok(plan.items)
     }
 
     /// Looks for new values that are named like a secret, but aren't one. A new schema or new recipients check all
@@ -845,7 +900,7 @@ impl Publish {
                  \"writeOnly\": true, or delete the recipients",
             ));
         }
-        if plan.rollout.is_some() {
+        if plan.rollout.is_some() && plan.staged.is_none() {
             self.check_other_readers(snapshot, plan, &recipients)?;
         }
 
@@ -945,7 +1000,7 @@ impl Publish {
 
     /// Returns the effect of the action on `snapshot`, before any encryption.
     async fn plan(&self, snapshot: &Snapshot) -> Result<Plan> {
-        if let Some(revision) = self.options.based_on
+        if let Some(revision) = self.options.based_on.max(self.reviewed)
             && revision > snapshot.revision
         {
             let text =
@@ -956,11 +1011,21 @@ impl Publish {
             return Err(conflict());
         }
 
+        if let Some(revision) = self.reviewed
+            && self.config.has_changed_since(snapshot, revision).await?
+        {
+            return Err(conflict());
+        }
+
         let ledger = &snapshot.ledger;
         let has_rollout = snapshot.head.rollout.is_some();
+        let since_rollout =
+            snapshot.head.rollout.iter().flat_map(|rollout| ledger.0.range(rollout.release..));
+        let is_rollout_last =
+            has_rollout && !since_rollout.into_iter().any(|(_, record)| record.kind == ReleaseKind::Publish);
         let is_newest = |revision| revision == snapshot.head_revision && snapshot.outside.is_empty();
         let last_is_abort = ledger.has_kind(ledger.last(), ReleaseKind::Abort);
-        let end_rollout = |kind, items| Ok(Plan { kind, restored: None, items, rollout: None });
+        let end_rollout = |kind, items| Ok(Plan { kind, restored: None, items, rollout: None, staged: None });
 
         // Only a rollback continues below, with the number of the release that it restores.
         let to = match self.action {
@@ -976,10 +1041,16 @@ impl Publish {
                     .refusal("the rollout has failed; abort it, or run config retry first"));
             }
             Action::Promote if has_rollout => {
+                self.check_staged_items(snapshot)?;
                 return end_rollout(ReleaseKind::Promote, snapshot.items_with_staged());
             }
-            Action::Abort | Action::Rollback(None) | Action::Revert(_) if has_rollout => {
+            Action::Abort if has_rollout => return end_rollout(ReleaseKind::Abort, snapshot.items.clone()),
+            Action::Rollback(None) | Action::Revert(_) if is_rollout_last => {
                 return end_rollout(ReleaseKind::Abort, snapshot.items.clone());
+            }
+            Action::Rollback(None) if has_rollout => {
+                let why = "a release for all readers has followed the rollout; abort the rollout, or name a release";
+                return Err(self.config.refusal(why));
             }
             Action::Promote | Action::Abort => return Err(self.config.refusal("no rollout is running")),
             Action::Rollback(Some(to)) => to,
@@ -988,6 +1059,8 @@ impl Publish {
                     .refusal("no earlier release with other items is kept")
                     .with_kind(ErrorKind::NotFound)
             })?,
+            // The releases since then are unproven, and the cause may lie in any of them.
+            Action::Revert(_) if can_return_to_stable(snapshot) => snapshot.head.stable,
             Action::Revert(_) => {
                 let before =
                     ledger.0.range(..ledger.last()).rfind(|(_, record)| record.kind != ReleaseKind::Rollout);
@@ -997,6 +1070,12 @@ impl Publish {
 
         let is_named = matches!(self.action, Action::Rollback(Some(_)));
         let to = if is_named { to } else { snapshot.stable_if_failed(to) };
+        let has_failed = ledger.0.contains_key(&to) && snapshot.release(to).state == ReleaseState::Failed;
+        if matches!(self.action, Action::Rollback(None)) && has_failed && snapshot.head.stable > 0 {
+            return Err(self
+                .config
+                .refusal(&format!("the release before has failed, so name a release failed={to}")));
+        }
 
         // The release before such a change has the same values, so a return to it would only seem to help.
         let mut later = ledger.0.iter().filter(|(number, _)| **number > to);
@@ -1007,40 +1086,82 @@ impl Publish {
         }
 
         let items = self.config.values(snapshot, snapshot.manifest(to)?).await?;
-        Ok(Plan { kind: ReleaseKind::Rollback, restored: Some(to), items, rollout: None })
+        Ok(Plan { kind: ReleaseKind::Rollback, restored: Some(to), items, rollout: None, staged: None })
     }
 
     /// Plans a change of items, of the schema, of the recipients or of `keep`, for all readers or as a rollout.
     async fn plan_change(&self, snapshot: &Snapshot) -> Result<Plan> {
         let rollout = self.rollout();
         let running = &snapshot.head.rollout;
-        if self.changes_recipients(snapshot) && (rollout.is_some() || running.is_some()) {
-            return Err(self
-                .config
-                .refusal("recipients change for all readers at once, change them without a rollout"));
+        if self.changes_recipients(snapshot) && rollout.is_some() {
+            let why = "recipients change for all readers at once, change them without a rollout";
+            return Err(self.config.refusal(why));
         }
 
-        let base = if self.options.replace {
-            Items::new()
-        } else if rollout.is_some() {
-            snapshot.items_with_staged()
-        } else {
-            snapshot.items.clone()
-        };
-        let changes = self.item_changes(&base).await?;
-        let items = ledger::changed(base, &changes);
+        let changes_values = !self.changes.is_empty() || self.changes_recipients(snapshot);
+        if changes_values || rollout.is_some() {
+            self.check_staged_items(snapshot)?;
+        }
+        if let Some(rollout) = rollout {
+            return self.plan_rollout(snapshot, rollout).await;
+        }
 
-        let changes_items = items != snapshot.items;
-        let changes_schema = self.schema_after(snapshot) != snapshot.schema.as_ref();
-        let kind = match rollout {
-            Some(_) => ReleaseKind::Rollout,
-            None if running.is_some() && !self.changes.is_empty() => {
-                return Err(self.config.refusal("a rollout is running, promote or abort it first"));
+        let items = self.applied_to(snapshot.items.clone()).await?;
+        let mut staged = None;
+        if running.is_some() && changes_values {
+            if snapshot.verdict(Track::Rollout).state == ReleaseState::Failed {
+                let why = "the rollout has failed, so its readers would not get this change; abort it first";
+                return Err(self.config.refusal(why));
             }
-            None if changes_schema && !changes_items => ReleaseKind::Schema,
-            None => ReleaseKind::Publish,
-        };
-        Ok(Plan { kind, restored: None, items, rollout: rollout.or_else(|| running.clone()) })
+            let for_rollout = self.applied_to(snapshot.items_with_staged()).await?;
+            if !rollouts::is_intact(snapshot, &items, &for_rollout) {
+                return Err(self.config.refusal(
+                    "a rollout is running, and this would change its values; set other values by their paths, join it \
+                     with its labels and percentage, or promote or abort it first",
+                ));
+            }
+            staged = Some(for_rollout);
+        }
+
+        let changes_schema = self.schema_after(snapshot) != snapshot.schema.as_ref();
+        let is_only_schema = changes_schema && items == snapshot.items && staged.is_none();
+        let kind = if is_only_schema { ReleaseKind::Schema } else { ReleaseKind::Publish };
+        Ok(Plan { kind, restored: None, items, rollout: running.clone(), staged })
+    }
+
+    /// Plans the start or the next step of a rollout.
+    async fn plan_rollout(&self, snapshot: &Snapshot, rollout: Rollout) -> Result<Plan> {
+        let staged = snapshot.items_with_staged();
+        let items = self.applied_to(staged.clone()).await?;
+
+        // New values may come with other readers only if no earlier value would silently move with them.
+        if let Some(running) = &snapshot.head.rollout
+            && (&running.labels, running.percent) != (&rollout.labels, rollout.percent)
+            && !self.changes.is_empty()
+            && !self
+                .applied_to(snapshot.items.clone())
+                .await
+                .is_ok_and(|alone| rollouts::have_same_values(&alone, &items))
+        {
+            let why = "a rollout with other values is running, and they would go to these readers too; join it with \
+                       its own labels and percentage, or first change its readers, promote it or abort it";
+            return Err(self.config.refusal(&format!("{why} readers={:?}", running.describe())));
+        }
+        Ok(Plan { kind: ReleaseKind::Rollout, restored: None, items, rollout: Some(rollout), staged: None })
+    }
+
+    /// Fails if the staged text of an item would erase a plain put.
+    fn check_staged_items(&self, snapshot: &Snapshot) -> Result<()> {
+        let Some(item) = rollouts::overwritten_item(snapshot) else { return Ok(()) };
+        let why = "a plain put has changed an item of the rollout, which lacks that change; abort it, and start it again";
+        Err(self.config.refusal(&format!("{why} item={item:?}")))
+    }
+
+    /// Returns `items` after the changes of this publication.
+    async fn applied_to(&self, items: Items) -> Result<Items> {
+        let base = if self.options.replace { Items::new() } else { items };
+        let changes = self.item_changes(&base).await?;
+        Ok(ledger::changed(base, &changes))
     }
 
     /// Returns the changes as whole items. Each attempt edits the `stored` items anew, so no concurrent edit is lost.
@@ -1092,7 +1213,7 @@ impl Publish {
 
     /// Commits the planned release in one transaction. Returns false if the namespace has changed since `snapshot`.
     async fn write(&self, snapshot: &mut Snapshot, plan: Plan, secrets: BTreeSet<String>) -> Result<bool> {
-        let Plan { kind, restored, items, rollout } = plan;
+        let Plan { kind, restored, items, rollout, staged } = plan;
         let config = &self.config;
         let number = snapshot.ledger.last() + 1;
         let changes = ledger::difference(&snapshot.items, &items);
@@ -1114,13 +1235,24 @@ impl Publish {
                 ops.push(Put::new(config.own_key(STAGED)?, ledger::encode_values(&changes)).into());
             }
             // A running rollout keeps its staged values.
-            Some(_) => {}
-            None => {
-                ops.push(Delete::new(config.own_key(STAGED)?).into());
+            Some(_) if staged.is_none() => {}
+            _ => {
+                let staged = staged.map(|staged| ledger::encode_values(&ledger::difference(&items, &staged)));
+                ops.push(put_or_delete(config.own_key(STAGED)?, staged.map(Bytes::from)));
                 for (path, value) in &changes {
                     ops.push(put_or_delete(items_prefix(&config.namespace) + path, value.clone()));
                 }
             }
+        }
+
+        // An abort needs the schema that a rollout replaces, until the rollout ends or someone sets a schema for all.
+        let changes_schema = self.schema_after(snapshot) != snapshot.schema.as_ref();
+        let is_kept = snapshot.replaced_schema.is_some();
+        if kind == ReleaseKind::Rollout && !is_kept {
+            let replaced = changes_schema.then(|| snapshot.schema.clone().unwrap_or_default());
+            ops.push(put_or_delete(config.own_key(REPLACED_SCHEMA)?, replaced));
+        } else if kind != ReleaseKind::Rollout && is_kept && (head.rollout.is_none() || changes_schema) {
+            ops.push(Delete::new(config.own_key(REPLACED_SCHEMA)?).into());
         }
         let states = new_states(snapshot, &mut head, kind, &items);
         for (track, value) in &states {
@@ -1169,6 +1301,13 @@ impl Publish {
         }
         Ok(environment::author(connections.user()))
     }
+}
+
+/// Returns whether the stable release has other items, and the same recipients.
+fn can_return_to_stable(snapshot: &Snapshot) -> bool {
+    let Snapshot { ledger, head, items, .. } = snapshot;
+    let has_same_recipients = ledger.0.range(head.stable + 1..).all(|(_, record)| !record.changes_recipients);
+    head.stable > 0 && has_same_recipients && !ledger.has_items(head.stable, items)
 }
 
 /// Returns the sets of items that must match `schema`.

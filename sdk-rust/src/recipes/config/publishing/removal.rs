@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use crate::error::{Error, ErrorKind, Result};
 use crate::kv::{Compare, Delete, Get, Is, Keys, Put, Txn};
 use crate::recipes::config::namespace::{
-    Config, HEAD, READERS, RECIPIENTS, RECORDS, ROLLOUT_STATE, SCHEMA, STAGED, STATE, VALUES, items_prefix,
-    live_keys,
+    Config, HEAD, READERS, RECIPIENTS, RECORDS, REPLACED_SCHEMA, ROLLOUT_STATE, SCHEMA, STAGED, STATE,
+    VALUES, items_prefix, live_keys,
 };
 use crate::recipes::config::releases::history::Snapshot;
 use crate::recipes::config::releases::ledger::{self, Head};
@@ -122,7 +122,7 @@ impl Config {
         }
 
         // Other tools may keep keys below the same prefix. The keys of readers end with their leases.
-        for name in [HEAD, STAGED, STATE, ROLLOUT_STATE, SCHEMA, RECIPIENTS] {
+        for name in [HEAD, STAGED, STATE, ROLLOUT_STATE, SCHEMA, REPLACED_SCHEMA, RECIPIENTS] {
             txn = txn.and_then(Delete::new(self.own_key(name)?));
         }
         for prefix in [items_prefix(&self.namespace), self.own_key(RECORDS)?, self.own_key(VALUES)?] {

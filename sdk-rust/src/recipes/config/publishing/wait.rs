@@ -17,7 +17,7 @@ use crate::kv::{Compare, Delete, Is, KeyValue, Keys, Txn};
 use crate::pages::too_large;
 use crate::recipes::config::formats::limits::record_bytes;
 use crate::recipes::config::namespace::{Config, HEAD, READERS};
-use crate::recipes::config::releases::ledger::{self, Head, Rollout, Verdict};
+use crate::recipes::config::releases::ledger::{self, Head, ReleaseKind, Rollout, Verdict};
 use crate::recipes::config::releases::readers::{ReaderState, ReaderStatus};
 use crate::recipes::config::releases::report::{BatchTerms, Phase, Report, Reports, Unused};
 use crate::recipes::config::releases::states::Track;
@@ -267,8 +267,20 @@ impl Wait {
         if !self.rollback_on_reject {
             return "it is still published".to_owned();
         }
+        let had_rollout = self.config.staged().await.is_ok_and(|staged| staged.is_some());
         match self.config.revert(self.revision).await {
-            Ok(release) => format!("release {} has rolled it back", release.number),
+            Ok(release) => {
+                let mut outcome = format!("release {} has rolled it back", release.number);
+                if release.kind == ReleaseKind::Rollback && had_rollout {
+                    outcome += " and ended the rollout";
+                }
+                if release.kind == ReleaseKind::Rollback && release.target != (release.number - 2).to_string()
+                {
+                    outcome +=
+                        &format!(", returning to release {} items={:?}", release.target, release.paths);
+                }
+                outcome
+            }
             Err(error) => {
                 // The caller names the namespace.
                 let namespace = format!(" namespace={:?}", self.config.namespace);
@@ -398,7 +410,7 @@ impl<'a> Evidence<'a> {
             view,
             last_put,
             head: head.clone().zip(head_revision),
-            rollout: head.and_then(|head| head.rollout),
+            rollout: head.filter(|head| Track::newest(head) == Track::Rollout).and_then(|head| head.rollout),
             responses: Responses::new(revision),
             batch: Duration::ZERO,
             relayed: BTreeSet::new(),

@@ -14,7 +14,8 @@ use crate::pages::too_large;
 use crate::recipes::config::formats::limits::record_bytes;
 use crate::recipes::config::formats::tree::{Changes, Items};
 use crate::recipes::config::namespace::{
-    Config, HEAD, RECIPIENTS, RECORDS, SCHEMA, STAGED, VALUES, is_plain, items_of, items_prefix,
+    Config, HEAD, RECIPIENTS, RECORDS, REPLACED_SCHEMA, SCHEMA, STAGED, VALUES, is_plain, items_of,
+    items_prefix,
 };
 use crate::recipes::config::rules::{self, ReleaseState};
 use crate::recipes::config::secrets::encryption;
@@ -92,6 +93,8 @@ pub(crate) struct Snapshot {
     pub changed_revision: i64,
     pub staged: Changes,
     pub schema: Option<Bytes>,
+    /// The schema before the running rollout, if that has changed it.
+    pub replaced_schema: Option<Option<Bytes>>,
     /// The stored list, which may be damaged.
     pub recipients: Option<Bytes>,
     /// The stored records, followed by one for `outside`.
@@ -138,6 +141,24 @@ impl Snapshot {
         let has_failed =
             self.ledger.0.contains_key(&number) && self.release(number).state == ReleaseState::Failed;
         if has_failed && stable > 0 && !self.ledger.has_items(stable, &self.items) { stable } else { number }
+    }
+
+    /// Returns the last kept release that was stable with other items than the stable one.
+    ///
+    /// There is none after a plain put, which a return would silently undo.
+    pub fn previous_stable(&self) -> Option<i64> {
+        if !self.outside.is_empty() || self.head.stable == 0 {
+            return None;
+        }
+        let stable = self.ledger.items_after(self.head.stable);
+        let earlier = self.ledger.0.range(self.head.oldest.min(self.head.stable)..self.head.stable).rev();
+        let mut since_put = earlier.take_while(|(_, record)| record.kind != ReleaseKind::Outside);
+        let is_choice = |number: i64| {
+            self.release(number).state == ReleaseState::Stable && self.ledger.items_after(number) != stable
+        };
+        since_put
+            .find(|(number, record)| record.kind != ReleaseKind::Rollout && is_choice(**number))
+            .map(|(number, _)| *number)
     }
 
     fn is_kept(&self, number: i64) -> bool {
@@ -382,9 +403,10 @@ impl Config {
             .and_then(Get::prefix(items_prefix(&self.namespace)))
             .and_then(Get::prefix(&records))
             .and_then(Get::new(self.own_key(Track::Main.key_name())?))
-            .and_then(Get::new(self.own_key(Track::Rollout.key_name())?));
+            .and_then(Get::new(self.own_key(Track::Rollout.key_name())?))
+            .and_then(Get::new(self.own_key(REPLACED_SCHEMA)?));
         let response = self.client.bounded(self.own_key("")?.as_bytes(), self.client.commit(reads)).await?;
-        let [head, staged, schema, recipients, item_kvs, record_kvs, state, rollout_state]: [&[KeyValue]; 8] =
+        let [head, staged, schema, recipients, item_kvs, record_kvs, state, rollout_state, replaced]: [&[KeyValue]; 9] =
             std::array::from_fn(|index| response.get(index).map_or(&[][..], |read| &read.kvs));
 
         let bytes_max = self.client.view_bytes_max()?;
@@ -428,7 +450,9 @@ impl Config {
             _ => Changes::new(),
         };
         let schema = schema.first().map(|kv| kv.value.clone());
+        let replaced = replaced.first().filter(|_| head.rollout.is_some());
         Ok(Snapshot {
+            replaced_schema: replaced.map(|kv| Some(kv.value.clone()).filter(|text| !text.is_empty())),
             revision,
             head,
             head_revision,

@@ -2,6 +2,7 @@
 
 pub(crate) mod decode;
 pub(super) mod history;
+pub(super) mod in_use;
 pub(super) mod ledger;
 pub(super) mod readers;
 pub(super) mod report;

@@ -66,7 +66,11 @@ impl Track {
 
     /// Returns the track of the last change of values.
     pub fn newest(head: &Head) -> Self {
-        if head.rollout.is_some() { Self::Rollout } else { Self::Main }
+        if head.rollout.as_ref().is_some_and(|rollout| rollout.release > head.release) {
+            Self::Rollout
+        } else {
+            Self::Main
+        }
     }
 
     pub fn key_name(self) -> &'static str {

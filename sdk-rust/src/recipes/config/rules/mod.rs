@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!                   ┌─ every reader has accepted it ─▶ stable
-//! publish ─▶ pending
+//! publish ─▶ pending                                     ▲ every live reader runs it
 //!               ▲   └─ a working reader rejects it ──▶ failed
 //!               └───────────── config retry ─────────────┘
 //! ```
@@ -47,8 +47,12 @@ pub(crate) fn stable_release(before: i64, newest: i64, state: ReleaseState) -> i
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Choice {
     Newest,
+    /// An earlier release that all live readers run.
+    Running,
     Stable,
     Cache,
+    /// The release that was stable before the stable one.
+    Previous,
 }
 
 /// What a starting process knows about the newest release.
@@ -59,6 +63,8 @@ pub(crate) struct Start {
     pub has_passed: bool,
     /// Whether the cache has other values.
     pub has_other_cache: bool,
+    /// Whether all live readers, at least one, run it in good health.
+    pub is_running: bool,
 }
 
 impl Start {
@@ -68,11 +74,13 @@ impl Start {
     }
 
     /// Returns the order in which the process tries values until some work. It skips those that are missing.
-    pub fn order(self, is_batch_full: bool) -> [Choice; 3] {
-        if self.state == ReleaseState::Failed || (self.needs_slot() && is_batch_full) {
-            [Choice::Stable, Choice::Cache, Choice::Newest]
+    pub fn order(self, is_batch_full: bool) -> &'static [Choice] {
+        use Choice::{Cache, Newest, Previous, Running, Stable};
+        let is_held_back = self.state == ReleaseState::Failed || (self.needs_slot() && is_batch_full);
+        if is_held_back && !self.is_running {
+            &[Running, Stable, Cache, Newest, Previous]
         } else {
-            [Choice::Newest, Choice::Stable, Choice::Cache]
+            &[Newest, Stable, Cache, Previous]
         }
     }
 }
@@ -108,6 +116,8 @@ pub(crate) struct Evidence {
     pub has_check: bool,
     /// Whether the state key says that a reader with such a period has tried it.
     pub needs_check: bool,
+    /// Whether the release is that of a rollout, whose readers are too few to clear a failure.
+    pub is_rollout: bool,
 }
 
 /// A reader's change of the state key.
@@ -130,6 +140,7 @@ impl Evidence {
         let is_conclusive = !self.is_awaited && (self.has_check || !self.needs_check);
 
         match (self.state, self.outcome) {
+            (Failed, Outcome::Accepted) if is_conclusive && !self.is_rollout => Some(Decision::MarkStable),
             (Failed, _) | (Stable, Outcome::Checking | Outcome::Accepted) => None,
             (Pending, Outcome::Checking) => (!self.needs_check).then_some(Decision::RequireCheck),
             (Pending, Outcome::Accepted) if is_conclusive => Some(Decision::MarkStable),

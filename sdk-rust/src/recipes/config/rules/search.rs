@@ -30,6 +30,9 @@ enum Flaw {
     NoSecondChoice,
     ForgetsPasses,
     IgnoresVanishedChecks,
+    FailureIsFinal,
+    StartIgnoresFleet,
+    NoPreviousRelease,
 }
 
 #[derive(Clone, Copy)]
@@ -56,7 +59,7 @@ struct Process {
     checking: Option<Release>,
     has_slot: bool,
     /// The remaining choices of its start.
-    choices: [Option<Release>; 3],
+    choices: [Option<Release>; RELEASES_MAX],
     has_rejected_newest: bool,
     is_offline: bool,
     /// A change that is on its way to the store.
@@ -67,6 +70,8 @@ struct Process {
 struct World {
     newest: Release,
     stable_before: Release,
+    /// The release that was stable before that one.
+    previous_before: Option<Release>,
     key: StateKey,
     /// For each release, a bit for each reader that cannot run it.
     victims: [u8; RELEASES_MAX],
@@ -109,6 +114,23 @@ impl World {
         super::stable_release(self.stable_before.into(), self.newest.into(), self.state()) as Release
     }
 
+    fn previous(&self) -> Option<Release> {
+        if self.stable() == self.stable_before { self.previous_before } else { Some(self.stable_before) }
+    }
+
+    /// Returns the release that all reporting readers have accepted, apart from those that have accepted none.
+    fn running(&self) -> Option<Release> {
+        let mut accepted = self.reporting().filter_map(|(_, process)| process.accepted);
+        accepted.next().filter(|first| accepted.all(|other| other == *first))
+    }
+
+    /// Returns whether all reporting readers that have worked run the newest release, and can vouch for it.
+    fn runs_newest(&self, setup: Setup) -> bool {
+        let is_checked =
+            |(reader, process): (usize, Process)| setup.in_batches[reader] && process.accepted.is_some();
+        self.running() == Some(self.newest) && (!self.key.needs_check || self.reporting().any(is_checked))
+    }
+
     fn harms(&self, release: Release, reader: usize) -> bool {
         self.victims[usize::from(release)] & (1 << reader) != 0
     }
@@ -124,7 +146,8 @@ impl World {
 
     fn is_awaited(&self) -> bool {
         self.reporting().any(|(reader, process)| {
-            let repeats_pass = self.key.passed[reader] && process.checking == Some(self.newest);
+            let repeats_pass =
+                !self.key.has_failure && self.key.passed[reader] && process.checking == Some(self.newest);
             process.accepted != Some(self.newest) && !repeats_pass
         })
     }
@@ -152,6 +175,7 @@ impl World {
             state: self.state_for_readers(),
             has_passed: self.key.passed[reader] || cache == Some(self.newest),
             has_other_cache: cache.is_some_and(|cache| cache != self.newest),
+            is_running: self.runs_newest(setup) && setup.flaw != Some(Flaw::StartIgnoresFleet),
         };
         if setup.flaw == Some(Flaw::StartIgnoresFailure) && start.state == Failed {
             start.state = Pending;
@@ -159,27 +183,44 @@ impl World {
 
         let is_batch_full = setup.in_batches[reader] && self.is_batch_full();
         let order = start.order(is_batch_full && setup.flaw != Some(Flaw::StartIgnoresBatch));
-        let mut choices = order.map(|choice| match choice {
+        let mut choices = [None; RELEASES_MAX];
+        let releases = order.iter().filter_map(|choice| match choice {
             Choice::Newest => Some(self.newest),
+            Choice::Running if setup.flaw == Some(Flaw::StartIgnoresFleet) => None,
+            Choice::Running => self.running().filter(|running| *running != self.newest),
             Choice::Stable => Some(self.stable()).filter(|stable| *stable != self.newest),
-            Choice::Cache => cache.filter(|cache| ![self.newest, self.stable()].contains(cache)),
+            Choice::Cache => cache.filter(|cache| *cache != self.newest),
+            Choice::Previous => self.previous().filter(|_| setup.flaw != Some(Flaw::NoPreviousRelease)),
         });
+        for release in releases {
+            // Each gets one try.
+            if let Some(place) = choices.iter_mut().find(|choice| choice.is_none_or(|known| known == release))
+            {
+                *place = Some(release);
+            }
+        }
         if setup.flaw == Some(Flaw::NoSecondChoice) && order[0] == Choice::Newest {
             choices[1..].fill(None);
         }
-        for release in [Some(self.newest), Some(self.stable()), cache].into_iter().flatten() {
+        for release in [Some(self.newest), Some(self.stable()), cache, self.previous()].into_iter().flatten()
+        {
             require(self.harms(release, reader) || choices.contains(&Some(release)), "an instance is lost")?;
         }
 
         let checking = choices.iter_mut().find_map(Option::take);
         let takes_newest = checking == Some(self.newest);
         let has_alternative = self.stable() != self.newest || start.has_other_cache;
-        let is_needless_risk = takes_newest && has_alternative && self.harms(self.newest, reader);
+        let is_needless_risk =
+            takes_newest && has_alternative && self.harms(self.newest, reader) && !self.runs_newest(setup);
         require(!(is_needless_risk && self.key.has_failure), "a failed release is tried again")?;
         require(!(is_needless_risk && is_batch_full), "a release takes down more than a batch")?;
         require(takes_newest || is_batch_full || self.key.has_failure, "a start is outdated without reason")?;
 
-        let has_slot = takes_newest && setup.in_batches[reader] && start.needs_slot();
+        let has_slot = takes_newest
+            && setup.in_batches[reader]
+            && start.needs_slot()
+            && !self.key.has_failure
+            && !is_batch_full;
         self.processes[reader] = Some(Process { checking, has_slot, choices, ..Process::default() });
         self.outdate_writes(setup);
         self.begin_health_check(setup, reader)
@@ -214,15 +255,18 @@ impl World {
         let is_awaited = self.is_awaited() && setup.flaw != Some(Flaw::FirstSuccessIsEnough);
         let has_check = setup.in_batches[reader] || setup.flaw == Some(Flaw::IgnoresVanishedChecks);
         let needs_check = self.key.needs_check;
-        Evidence { state: self.state_for_readers(), outcome, is_awaited, is_leaving, has_check, needs_check }
-            .decide()
+        let state = self.state_for_readers();
+        // A rollout keeps its failure.
+        let is_rollout = setup.flaw == Some(Flaw::FailureIsFinal);
+        Evidence { state, outcome, is_awaited, is_leaving, has_check, needs_check, is_rollout }.decide()
     }
 
     fn commit(&mut self, setup: Setup, reader: usize, decision: Decision) -> Checked {
         match decision {
             Decision::MarkStable => {
                 let is_harmful = self.reporting().any(|(other, _)| self.harms(self.newest, other));
-                require(!is_harmful && self.state() != Failed, "a bad release becomes stable")?;
+                let is_disputed = self.state() == Failed && self.is_awaited();
+                require(!is_harmful && !is_disputed, "a bad release becomes stable")?;
                 require(setup.in_batches[reader] || !self.key.needs_check, "a health check is skipped")?;
                 self.key = StateKey::default();
             }
@@ -284,6 +328,7 @@ impl World {
     fn apply(&mut self, setup: Setup, event: Event) -> Checked {
         match event {
             Event::Publish { victims } if self.newest + 1 < setup.releases => {
+                self.previous_before = self.previous();
                 self.stable_before = self.stable();
                 self.newest += 1;
                 self.victims[usize::from(self.newest)] = victims;
@@ -325,9 +370,43 @@ impl World {
         next.apply(setup, event)?;
 
         let is_operator = matches!(event, Event::Publish { .. } | Event::Retry);
-        let is_final = is_operator || self.state() == Pending || next.state() == self.state();
+        let is_final =
+            is_operator || self.state() == Pending || [self.state(), Stable].contains(&next.state());
         require(is_final && next.stable() >= self.stable(), "a reader reverses a decision")?;
         Ok(next)
+    }
+
+    /// Checks that a failed release becomes stable if all live readers run it.
+    fn check_recovery(mut self, setup: Setup) -> Checked {
+        if !self.key.has_failure || self.is_awaited() || !self.runs_newest(setup) {
+            return Ok(());
+        }
+        let live = Vec::from_iter(self.reporting().map(|(reader, _)| reader));
+        for reader in (0..ROUNDS).flat_map(|_| &live) {
+            self.step(setup, *reader)?;
+        }
+        require(self.state_for_readers() == Stable, "a release that all readers run stays failed")
+    }
+
+    /// Checks that a fleet keeps its release while its instances are replaced, unless a newer one is on its way.
+    fn check_deployment(mut self, setup: Setup) -> Checked {
+        let readers = 0..setup.in_batches.len();
+        let is_settled =
+            self.reporting().filter(|(_, process)| process.checking.is_none()).count() == readers.len();
+        let running = self.running().filter(|running| *running == self.newest || self.key.has_failure);
+        if !is_settled || running.is_none() {
+            return Ok(());
+        }
+
+        for reader in readers {
+            self.exit(setup, reader, Outcome::Accepted)?;
+            self.caches[reader] = None;
+            self.start(setup, reader)?;
+            self.step(setup, reader)?;
+            let accepted = self.processes[reader].and_then(|process| process.accepted);
+            require(accepted == running, "a deployment changes the values")?;
+        }
+        Ok(())
     }
 
     /// Checks that a good release becomes stable once the faults end, with one retry if they have failed it. Workers
@@ -374,6 +453,8 @@ fn explore(setup: Setup) -> Checked<usize> {
         for recycle in [false, true] {
             world.check_progress(setup, recycle)?;
         }
+        world.check_recovery(setup)?;
+        world.check_deployment(setup)?;
         for &event in &events {
             let next = world.after(setup, event)?;
             if next != world && seen.insert(next) {
@@ -413,6 +494,9 @@ fn cf_26_the_search_finds_each_deliberate_mistake() {
         (Flaw::StartIgnoresBatch, "a release takes down more than a batch"),
         (Flaw::NoSecondChoice, "an instance is lost"),
         (Flaw::ForgetsPasses, "a good release is stuck"),
+        (Flaw::FailureIsFinal, "a release that all readers run stays failed"),
+        (Flaw::StartIgnoresFleet, "a deployment changes the values"),
+        (Flaw::NoPreviousRelease, "an instance is lost"),
     ] {
         assert_eq!(explore(Setup { flaw: Some(flaw), has_disks: false, ..PAIR }), Err(violation), "{flaw:?}");
     }

@@ -18,7 +18,7 @@ use crate::recipes::config::formats::tree::Changes;
 use crate::recipes::config::formats::{pointers, slots, spring, yaml};
 
 pub(crate) const MASK: &str = "***";
-/// Stands for an encrypted secret that differs from the one on the other side of a diff.
+/// Stands for a secret that differs from the one on the other side of a diff.
 const CHANGED: &str = "*** (changed)";
 /// A name with more levels is hidden without a look at the schema.
 const LEVELS_MAX: usize = 128;
@@ -32,6 +32,8 @@ pub struct Secrets {
     known: BTreeSet<String>,
     /// The [`uniform`] names of those.
     known_names: BTreeSet<String>,
+    /// Recognizes further secrets by their pointers and texts.
+    guess: Option<fn(&str, &str) -> bool>,
     walk: Mutex<Walk>,
 }
 
@@ -132,6 +134,11 @@ impl Placed {
         })
     }
 
+    /// Returns all single values of an item; none if it cannot be parsed.
+    pub fn all_leaves(path: &str, bytes: &[u8]) -> Vec<Leaf> {
+        Self::new(path, bytes).map(|item| item.leaves(&[String::new()].into())).unwrap_or_default()
+    }
+
     pub fn at(&self, place: &Place) -> Option<&Value> {
         self.trees.get(place.document)?.pointer(&place.pointer)
     }
@@ -230,6 +237,12 @@ impl Secrets {
         Self::new([], places.map(|place| place.pointer).collect())
     }
 
+    /// Also hides each single value for which `guess`, given its JSON pointer and its text, returns true.
+    #[doc(hidden)]
+    pub fn guessing(self, guess: fn(&str, &str) -> bool) -> Self {
+        Self { guess: Some(guess), ..self }
+    }
+
     /// Returns a test of whether a pointer spells a marked name. Its result is `None` if a schema cannot be evaluated.
     fn spelling_test(&self) -> impl FnMut(&str) -> Option<bool> {
         let mut schemas = Vec::from_iter(self.schemas.iter().flatten().map(Spellings::new));
@@ -246,7 +259,7 @@ impl Secrets {
     /// Returns whether no value can be a secret.
     #[doc(hidden)]
     pub fn is_empty(&self) -> bool {
-        self.schemas.is_empty() && self.known.is_empty()
+        self.schemas.is_empty() && self.known.is_empty() && self.guess.is_none()
     }
 
     /// Returns the pointers that the schemas mark; `None` if one cannot be evaluated.
@@ -288,7 +301,8 @@ impl Secrets {
 
             // A single value also stands for the elements of a list, which Spring reads from `a,b`.
             let is_single = !value.is_object() && !value.is_array() && !value.is_null();
-            if is_single && spells_secret(&format!("{at}/0"))? {
+            let is_guessed = || self.guess.is_some_and(|guess| guess(&at, &slots::written_text(value)));
+            if is_single && (is_guessed() || spells_secret(&format!("{at}/0"))?) {
                 found.insert(at);
                 continue;
             }
@@ -395,23 +409,35 @@ impl Secrets {
         ItemChange { path: path.to_owned(), before, after: with_changes.or(after) }
     }
 
-    /// Like [`Self::hide_item`] for `after`, but states which encrypted secrets have changed; `None` if none has.
+    /// Like [`Self::hide_item`] for `after`, but states which secrets have changed; `None` if none has.
     fn show_changes(&self, path: &str, before: &[u8], after: &[u8]) -> Option<String> {
-        let old = encryption::ciphertexts(path, Some(before));
-        let mut new = encryption::ciphertexts(path, Some(after));
-        new.retain(|place, text| old.get(place) != Some(text));
-        if new.is_empty() {
+        let mut item = Placed::new(path, after)?;
+        let [old, new] = [before, after].map(|text| {
+            let leaves = self.leaves(path, text).unwrap_or_default();
+            BTreeSet::from_iter(leaves.into_iter().map(|leaf| (leaf.place, leaf.text)))
+        });
+        // The masks in the text also reach the aliases of a secret.
+        if is_yaml(path) && after.contains(&b'&') {
+            item = Placed::new(
+                path,
+                &encryption::masked(path, &Bytes::copy_from_slice(after), self, |_| true)?,
+            )?;
+        }
+        if old == new || !self.hide_trees(&mut item.trees) {
             return None;
         }
 
-        let mut item = Placed::new(path, after)?;
-        let has_secret = self.hide_trees(&mut item.trees);
-        for Place { document, pointer } in new.keys() {
-            if let Some(value) = item.trees[*document].pointer_mut(pointer) {
-                *value = CHANGED.into();
+        for (Place { document, pointer }, _) in old.symmetric_difference(&new) {
+            // A secret object or list has one mask for all its values.
+            let ends = pointer.match_indices('/').map(|(end, _)| end).chain([pointer.len()]);
+            for end in ends {
+                let value = item.trees.get_mut(*document).and_then(|tree| tree.pointer_mut(&pointer[..end]));
+                if let Some(mask) = value.filter(|value| **value == MASK) {
+                    *mask = CHANGED.into();
+                }
             }
         }
-        has_secret.then(|| item.text())
+        Some(item.text())
     }
 
     /// Returns whether an item or a value may have to be decrypted.
@@ -495,7 +521,7 @@ impl Secrets {
             };
             if let Some(at) = self.find(&item.trees).into_iter().flatten().find(is_masked) {
                 let text = format!(
-                    "secret is {MASK}, as in output that hides it; pass its value path={:?}",
+                    "secret is {MASK}, as in output that hides it or after a purge; pass its value path={:?}",
                     at.trim_start_matches('/')
                 );
                 return Err(Error::new(ErrorKind::InvalidConfig, text));

@@ -4,7 +4,7 @@ use std::collections::{BTreeSet, HashSet};
 
 use serde_json::{Value, json};
 
-use super::masking::{Leaf, Placed, Secrets};
+use super::masking::{Placed, Secrets};
 use super::schema::{self, Walk};
 use super::spellings::{KEY_BYTES_MAX, letters};
 use crate::recipes::config::formats::tree::Items;
@@ -34,12 +34,12 @@ pub(crate) fn find(schema: &[u8], secrets: &Secrets, items: &Items, checked: &It
 
     for (item, text) in items.iter().filter(|(item, text)| checked.get(*item) != Some(*text)) {
         let mut skipped = secrets.leaves(item, text).unwrap_or_default();
-        skipped.extend(checked.get(item).into_iter().flat_map(|old| all_leaves(item, old)));
+        skipped.extend(checked.get(item).into_iter().flat_map(|old| Placed::all_leaves(item, old)));
         let skipped: BTreeSet<_> = skipped.iter().map(|leaf| (leaf.identity(), &leaf.text)).collect();
         let listed =
             BTreeSet::from_iter(listed.leaves(item, text).into_iter().flatten().map(|leaf| leaf.place));
 
-        for leaf in all_leaves(item, text) {
+        for leaf in Placed::all_leaves(item, text) {
             if !skipped.contains(&(leaf.identity(), &leaf.text))
                 && let Some(path) = up_to_name(&leaf.place.pointer, &names)
             {
@@ -70,11 +70,6 @@ fn mark_names(schema: &mut Value, names: &HashSet<String>) {
         Value::Array(list) => list.iter_mut().for_each(|inner| mark_names(inner, names)),
         _ => {}
     }
-}
-
-fn all_leaves(item: &str, text: &[u8]) -> Vec<Leaf> {
-    let root = BTreeSet::from([String::new()]);
-    Placed::new(item, text).map(|placed| placed.leaves(&root)).unwrap_or_default()
 }
 
 /// Returns the [`letters`] of each property that is a secret, or is a list or a map of secrets. Each also counts

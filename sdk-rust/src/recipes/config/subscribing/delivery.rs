@@ -18,6 +18,7 @@ use super::builder::{Rejection, Source};
 use super::feed::{Feed, Received, Update};
 use super::reader::{Follower, Loaded, State};
 use super::reason::Reason;
+use super::renames;
 use super::reporter::Progress;
 use super::start::{First, Start};
 use super::task::{Candidate, ConfigTask, Earlier};
@@ -25,7 +26,7 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::metrics::meters::ReleaseMeter;
 use crate::recipes::config::releases::ledger;
 use crate::recipes::config::releases::report::{CheckKind, Phase};
-use crate::recipes::config::rules::{self, Outcome};
+use crate::recipes::config::rules::{self, Outcome, ReleaseState};
 use crate::recipes::config::secrets::{cipher, encryption};
 use crate::runtime;
 
@@ -103,6 +104,8 @@ pub(super) struct Delivery<T> {
     accepted: Option<Candidate<T>>,
     /// See [`First::earlier`].
     earlier: VecDeque<Earlier>,
+    /// Whether the start has come to its last choice, the previous stable release.
+    has_tried_previous: bool,
     /// Number of the current request for a slot. A grant is valid only for its request.
     ticket: u64,
 }
@@ -155,6 +158,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
             condition,
             accepted: (!is_checking).then(|| first.clone()),
             earlier,
+            has_tried_previous: false,
             delivered: first,
             ticket: 1,
             task,
@@ -288,7 +292,26 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
                 return Ok(Candidate::new(known.clone(), received.releases.clone()));
             }
         }
-        self.task.load(received, Some(&last_good.loaded)).await
+        let candidate = self.task.load(received, Some(&last_good.loaded)).await?;
+        if self.is_one_release(received) {
+            renames::check(&last_good.loaded, &candidate.loaded).map_err(Reason::own)?;
+        }
+        Ok(candidate)
+    }
+
+    /// Returns whether `received` differs from the last good configuration by one release, and by rejected ones.
+    ///
+    /// Several releases may each be right although they look wrong together. A retry says that the release is meant.
+    fn is_one_release(&self, received: &Received) -> bool {
+        let Some(before) = self.newest.as_ref().filter(|_| self.target.is_some()) else { return false };
+        let was_invalid = matches!(self.target, Some(Err(_)));
+        if before.layers == received.layers {
+            return was_invalid && before.version == received.version;
+        }
+        let steps = received.releases.iter().zip(&before.releases).map(|(now, then)| now - then);
+        let last_good = self.accepted.as_ref().unwrap_or(&self.delivered);
+        let was_rejected = was_invalid || before.state() == ReleaseState::Failed;
+        (was_rejected || self.has_target_values(last_good)) && steps.sum::<i64>() == 1
     }
 
     /// Returns the target, unless it is invalid or the application has rejected it.
@@ -436,6 +459,12 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
             return true;
         }
 
+        // The previous release has failed too, so the cause lies elsewhere, and a command that still runs returns.
+        let is_stable = self.newest.as_ref().is_some_and(|newest| newest.state() == ReleaseState::Stable);
+        if self.accepted.is_none() && self.has_tried_previous && is_stable && !is_target {
+            self.attempt = Attempt::Open;
+        }
+
         let blames_release = match &self.condition {
             Condition::Working => is_target,
             Condition::Failing(failure) => failure.blames_release,
@@ -455,11 +484,17 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Delivery<T> {
             return None;
         }
 
-        let next = match self.task.next_earlier(&mut self.earlier).await {
-            Some(earlier) => earlier,
+        let mut next = self.task.next_earlier(&mut self.earlier).await;
+        if next.is_none() {
             // The application has never worked, so it has nothing to lose, and needs no slot.
-            None => self.usable_target().filter(|_| !self.has_target_values(&self.delivered))?.clone(),
-        };
+            next = self.usable_target().filter(|_| !self.has_target_values(&self.delivered)).cloned();
+        }
+        if next.is_none() && !std::mem::replace(&mut self.has_tried_previous, true) {
+            let previous = Box::pin(self.task.previous(self.newest.as_ref()?)).await;
+            next = previous.filter(|previous| !previous.loaded.has_same_values(&self.delivered.loaded));
+        }
+
+        let next = next?;
         (self.task.notice)(&format!("start failed, trying {}", next.describe()));
         Some(next)
     }

@@ -7,7 +7,7 @@ use futures_util::future::select_all;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::layer::{self, Layer};
-use super::status::Statuses;
+use super::status::{Status, Statuses};
 use crate::backoff::Backoff;
 use crate::client::Client;
 use crate::error::{Error, ErrorKind, Result};
@@ -42,6 +42,12 @@ pub(super) struct Received {
 impl Received {
     pub fn state(&self) -> ReleaseState {
         self.statuses.state(&self.version)
+    }
+
+    /// Returns the release that is most likely to be wrong: the failed one, or else the last change.
+    pub fn in_doubt(&self) -> Option<&Status> {
+        let failed = self.statuses.0.iter().find(|status| status.failure(&self.version).is_some());
+        failed.or(self.statuses.latest())
     }
 
     /// Describes the stored failure of this configuration.

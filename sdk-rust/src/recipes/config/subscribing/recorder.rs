@@ -19,6 +19,8 @@ use crate::recipes::config::rules::{self, Decision, Evidence, Outcome, ReleaseSt
 const FEW_READERS: i64 = 32;
 /// A reader reads the reports again within this time for each reader, so all together do it about twice a second.
 const PAUSE_PER_READER: Duration = Duration::from_secs(1);
+/// Time after a failure in which its reader updates its report, or returns after a crash.
+const AFTER_FAILURE: Duration = Duration::from_secs(5);
 const ATTEMPTS_MAX: usize = 8;
 
 /// Records the outcome of one configuration in one reader.
@@ -71,6 +73,9 @@ impl Recorder<'_> {
     /// Keeps trying to mark a release as stable, because the last reader that it waits for may die without a word.
     /// Ends only if the reader may not do that, so drop the future when the status changes.
     pub async fn keep_recording_success(&self, status: &Status) {
+        if status.failure(self.version).is_some() {
+            sleep(AFTER_FAILURE).await;
+        }
         loop {
             let readers = self.count_readers(status).await;
             sleep(PAUSE_PER_READER.mul_f64(readers as f64 * rand::random::<f64>())).await;
@@ -107,7 +112,7 @@ impl Recorder<'_> {
             let is_awaited = match outcome {
                 // These count whatever the others do, so they need not wait for their reports.
                 Outcome::Checking | Outcome::Rejected => true,
-                Outcome::Accepted | Outcome::FailedLater => self.is_awaited(status, &findings).await?,
+                Outcome::Accepted | Outcome::FailedLater => self.is_awaited(status, &findings, state).await?,
             };
             let evidence = Evidence {
                 state,
@@ -116,12 +121,18 @@ impl Recorder<'_> {
                 is_leaving: self.is_leaving,
                 has_check: self.has_check,
                 needs_check: findings.needs_check,
+                is_rollout: status.track == Track::Rollout,
             };
 
             let written_at = kv.map_or(0, |kv| kv.mod_revision);
             let txn = if_same_head().when(Compare::mod_revision(state_key.clone(), Is::Equal, written_at));
             let txn = match evidence.decide() {
                 None => return Ok(()),
+                // This reader has yet to receive the failure, and its cause may have yet to show in a report.
+                Some(Decision::MarkStable) if findings.failure != status.findings.failure => return Ok(()),
+                Some(Decision::MarkStable) if state == ReleaseState::Failed => txn
+                    .when(Compare::mod_revision(report_keys(status), Is::Less, read.header.revision + 1))
+                    .and_then(Delete::new(state_key.clone())),
                 Some(Decision::MarkStable) => txn
                     .when(Compare::create_revision(report_keys(status), Is::Less, read.header.revision + 1))
                     .and_then(Delete::new(state_key.clone())),
@@ -149,14 +160,14 @@ impl Recorder<'_> {
     }
 
     /// Returns whether another reader of the release has yet to accept it.
-    async fn is_awaited(&self, status: &Status, findings: &Findings) -> Result<bool> {
-        if findings.has_enough_passes() {
+    async fn is_awaited(&self, status: &Status, findings: &Findings, state: ReleaseState) -> Result<bool> {
+        if findings.has_enough_passes() && state != ReleaseState::Failed {
             return Ok(false);
         }
         let table = self.client.config(&status.namespace).report_table().await?;
         let others = table.values().filter(|kv| kv.lease != self.lease);
         let mut reports = others.filter_map(|kv| counting_report(kv, status.changed_at));
-        Ok(table.is_partial || reports.any(|(report, _)| awaits(&report, status, findings)))
+        Ok(table.is_partial || reports.any(|(report, _)| awaits(&report, status, findings, state)))
     }
 }
 
@@ -165,14 +176,16 @@ fn report_keys(status: &Status) -> Keys {
 }
 
 /// Returns whether a reader receives the release, and has yet to accept it.
-fn awaits(report: &Report, status: &Status, findings: &Findings) -> bool {
+fn awaits(report: &Report, status: &Status, findings: &Findings, state: ReleaseState) -> bool {
     let identity = &report.identity;
-    let rollout = status.rollout.as_ref();
-    let is_selected =
-        rollout.is_some_and(|rollout| rollout.selects(&status.namespace, &identity.id, &identity.labels));
     // The main release also waits for the readers of a rollout, because an abort returns them to it.
-    if status.track == Track::Rollout && !is_selected {
+    if status.track == Track::Rollout && !status.is_selected(identity) {
         return false;
+    }
+    let runs_it =
+        report.release == status.release && report.phase == Phase::Settled && report.rejection.is_none();
+    if state == ReleaseState::Failed {
+        return !runs_it;
     }
     if status.state == ReleaseState::Stable {
         return report.phase == Phase::Waiting;
@@ -182,8 +195,6 @@ fn awaits(report: &Report, status: &Status, findings: &Findings) -> bool {
         report.check_kind() == Some(CheckKind::RepeatsNewest) && findings.has_passed(&identity.id);
     let has_never_worked =
         report.release == 0 && report.phase == Phase::Settled && report.rejection.is_some();
-    let runs_it =
-        report.release == status.release && report.phase == Phase::Settled && report.rejection.is_none();
     !runs_it && !repeats_pass && !has_never_worked
 }
 

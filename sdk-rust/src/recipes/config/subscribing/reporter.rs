@@ -218,6 +218,9 @@ impl Reporter {
                     }
                     recordings.push(recorder.keep_recording_success(status));
                 }
+                recordings.extend(
+                    now.statuses.failed(&now.version).map(|status| recorder.keep_recording_success(status)),
+                );
             }
             // Dropping the sender signals that the first attempt has ended.
             started.take();
@@ -309,7 +312,8 @@ impl Reporter {
             }
 
             let recorder = Recorder { is_leaving: self.restart.is_some(), ..self.recorder(&last) };
-            for status in last.statuses.pending().filter(|_| last.outcome == Some(Outcome::Accepted)) {
+            let undecided = last.statuses.pending().chain(last.statuses.failed(&last.version));
+            for status in undecided.filter(|_| last.outcome == Some(Outcome::Accepted)) {
                 // If the write fails, the next process tries the release again.
                 let _ = Box::pin(recorder.record(status, Outcome::Accepted)).await;
             }

@@ -8,17 +8,13 @@ use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
 use super::builder::Source;
+use super::fallbacks::{Fallback, Fleet};
 use super::feed::{Feed, Received};
 use super::reader::Loaded;
 use super::reporter::Reporter;
 use super::task::{Candidate, ConfigTask, Earlier};
-use crate::backoff::Backoff;
 use crate::error::{Error, ErrorKind, Result};
-use crate::recipes::config::formats::tree::Items;
 use crate::recipes::config::rules::{self, Choice, ReleaseState};
-
-/// Time for reading the stable release, also through a short outage.
-const STABLE_READ_MAX: Duration = Duration::from_secs(10);
 
 /// The state with which a reader begins.
 pub(super) struct Start<T> {
@@ -106,102 +102,103 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigTask<T> {
         let mut cache = cached.filter(|cached| cached.layers != newest.layers).map(Earlier::from);
 
         let id = self.identity.as_ref().map_or("", |identity| &identity.id);
-        let start = rules::Start {
+        let mut start = rules::Start {
             state: newest.state(),
             has_passed: has_passed_here
                 || newest.statuses.latest().is_some_and(|latest| latest.findings.has_passed(id)),
             has_other_cache: cache.is_some(),
+            is_running: false,
         };
 
         // A job gets one try, and a reader that confirms nothing cannot fail later.
         let has_failed = start.state == ReleaseState::Failed;
         let may_need_stable = has_failed || (!self.is_once && (self.confirms_manually || live.is_err()));
-        let mut stable = if may_need_stable { self.stable(newest).await } else { None };
+        let mut stable = if may_need_stable { self.fallback(newest, Fallback::Stable).await } else { None };
         // Equal values get only one try.
         stable.take_if(|stable| cache.as_ref().is_some_and(|cache| cache.layers == stable.layers));
 
-        let order = if self.begins_with_cache && has_cache {
+        let mut running = None;
+        let order: &[Choice] = if self.begins_with_cache && has_cache {
             // The application is still running with the cached values, and gets others only in its batch.
-            let running = if cache.is_some() { Choice::Cache } else { Choice::Newest };
-            [running, Choice::Stable, Choice::Newest]
-        } else if let Some(reporter) = reporter.filter(|_| live.is_ok() && !has_failed && start.needs_slot())
-        {
-            // If the reports are unreadable, a needless restart is the smaller harm.
-            let has_slot = matches!(timeout(time_limit, reporter.claim_slot(newest)).await, Ok(Ok(true)));
-            start.order(!has_slot)
+            if cache.is_some() { &[Choice::Cache, Choice::Stable] } else { &[Choice::Newest, Choice::Stable] }
         } else {
-            start.order(false)
+            let is_batch_full = match reporter.filter(|_| live.is_ok() && !has_failed && start.needs_slot()) {
+                // If the reports are unreadable, a needless restart is the smaller harm.
+                Some(reporter) => {
+                    !matches!(timeout(time_limit, reporter.claim_slot(newest)).await, Ok(Ok(true)))
+                }
+                None => false,
+            };
+            if has_failed || is_batch_full {
+                let fleet = self.fleet(newest).await;
+                start.is_running = fleet == Fleet::Newest;
+                running = self.running(newest, fleet, cache.as_ref()).await;
+                let is_running = |cache: &mut Earlier| {
+                    running.as_ref().is_some_and(|running| running.layers == cache.layers)
+                };
+                running = cache.take_if(is_running).or(running);
+            }
+            start.order(is_batch_full)
         };
 
         let earlier = order.iter().filter_map(|choice| match choice {
-            Choice::Newest => None,
+            // The previous release is read only if it's needed, or else each start would read the history.
+            Choice::Newest | Choice::Previous => None,
+            Choice::Running => running.take(),
             Choice::Stable => stable.take(),
             Choice::Cache => cache.take(),
         });
         let mut earlier: VecDeque<_> = earlier.collect();
 
-        if (order[0] != Choice::Newest || live.is_err())
-            && let Some(candidate) = self.next_earlier(&mut earlier).await
-        {
-            let reason = match (&live, newest.stop_reason()) {
-                (Err(error), _) => error.to_string(),
-                (Ok(_), Some(reason)) => reason,
-                (Ok(_), None) => "the newest release waits for this reader's batch".to_owned(),
-            };
-            (self.notice)(&format!("using {}: {reason}", candidate.describe()));
-            return Ok(First { candidate, is_routine: true, earlier });
+        let mut first = None;
+        if order[0] != Choice::Newest || live.is_err() {
+            first = self.next_earlier(&mut earlier).await;
         }
-        Ok(First { candidate: live?, is_routine: !start.needs_slot(), earlier })
+        if first.is_none() && live.is_err() {
+            first = self.previous(newest).await;
+        }
+        let Some(candidate) = first else {
+            return Ok(First {
+                candidate: live?,
+                is_routine: start.is_running || !start.needs_slot(),
+                earlier,
+            });
+        };
+
+        let reason = match (&live, newest.stop_reason()) {
+            (Err(error), _) => error.to_string(),
+            (Ok(_), Some(reason)) => reason,
+            (Ok(_), None) => "the newest release waits for this reader's batch".to_owned(),
+        };
+        (self.notice)(&format!("using {}: {reason}", candidate.describe()));
+        Ok(First { candidate, is_routine: true, earlier })
     }
 
-    /// Like [`Self::read_stable`], but outlasts a short outage, and shows the reason for a failure.
-    async fn stable(&self, newest: &Received) -> Option<Earlier> {
-        let attempts = async {
-            let mut backoff = Backoff::default();
-            loop {
-                match self.read_stable(newest).await {
-                    Err(error) if error.is_temporary() => backoff.wait().await,
-                    result => return result,
-                }
-            }
-        };
-
-        let failure = match timeout(STABLE_READ_MAX, attempts).await {
-            Ok(Ok(stable)) => return stable,
-            Ok(Err(error)) => error.to_string(),
-            Err(elapsed) => elapsed.to_string(),
-        };
-        (self.notice)(&format!("cannot read the stable release: {failure}"));
-        None
+    /// Returns the stable release before the stable one, if that is valid. A job gets only one try.
+    pub async fn previous(&self, newest: &Received) -> Option<Candidate<T>> {
+        if self.is_once {
+            return None;
+        }
+        self.load_earlier(self.fallback(newest, Fallback::Previous).await?).await
     }
 
-    /// Reads the stable release of each namespace that has one. Returns `None` if that leaves the newest items, or
-    /// none.
-    async fn read_stable(&self, newest: &Received) -> Result<Option<Earlier>> {
-        let mut stable = Earlier {
-            layers: newest.layers.clone(),
-            releases: newest.releases.clone(),
-            revision: 0,
-            source: Source::Fallback,
-        };
-        for (index, namespace) in self.namespaces.iter().enumerate() {
-            let status = newest.statuses.0.iter().find(|status| status.namespace == *namespace);
-            let Some(release) = status.and_then(|status| status.fallback) else { continue };
-
-            let config = self.client.config(namespace);
-            let snapshot = config.snapshot().await?;
-            let manifest = snapshot.manifest(release)?;
-            // The application would take the mask for the secret.
-            if snapshot.ledger.is_purged(release) {
-                return Err(config.refusal("its secrets were purged"));
+    /// Returns the earlier release that the other readers run, or that this instance ran if it's the only one.
+    async fn running(&self, newest: &Received, fleet: Fleet, cache: Option<&Earlier>) -> Option<Earlier> {
+        let status = newest.in_doubt()?;
+        let release = match fleet {
+            Fleet::Earlier(release) => release,
+            Fleet::Absent => {
+                let index = self.namespaces.iter().position(|name| *name == status.namespace)?;
+                *cache?
+                    .releases
+                    .get(index)
+                    .filter(|cached| status.fallback.is_some_and(|stable| **cached > stable))?
             }
-
-            stable.layers.insert(namespace.clone(), config.values(&snapshot, manifest).await?);
-            stable.releases[index] = release;
-            stable.revision = stable.revision.max(snapshot.ledger.0[&release].revision);
+            Fleet::Newest | Fleet::Mixed => return None,
+        };
+        if Some(release) == status.fallback {
+            return None;
         }
-
-        let is_useful = stable.layers != newest.layers && !stable.layers.values().all(Items::is_empty);
-        Ok(is_useful.then_some(stable))
+        self.fallback(newest, Fallback::Running(release)).await
     }
 }

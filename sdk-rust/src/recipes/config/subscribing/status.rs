@@ -2,6 +2,7 @@
 
 use crate::recipes::config::namespace::key_of;
 use crate::recipes::config::releases::ledger::{Failure, Rollout};
+use crate::recipes::config::releases::report::Identity;
 use crate::recipes::config::releases::states::{Findings, Track};
 use crate::recipes::config::rules::ReleaseState;
 
@@ -26,6 +27,19 @@ impl Status {
     pub fn state_key(&self) -> String {
         key_of(&self.namespace, self.track.key_name())
     }
+
+    /// Returns whether the running rollout selects a reader.
+    pub fn is_selected(&self, reader: &Identity) -> bool {
+        self.rollout
+            .as_ref()
+            .is_some_and(|rollout| rollout.selects(&self.namespace, &reader.id, &reader.labels))
+    }
+
+    /// Returns the failure that stops the configuration `version`.
+    pub fn failure(&self, version: &str) -> Option<&Failure> {
+        let applies = |failure: &&Failure| self.state == ReleaseState::Failed || failure.version == version;
+        self.findings.failure.as_ref().filter(applies)
+    }
 }
 
 /// One status for each namespace with releases, ending with the reader's own. A passive reader has none.
@@ -35,11 +49,7 @@ pub(super) struct Statuses(pub Vec<Status>);
 impl Statuses {
     /// Returns the failure that stops the configuration `version`, and the namespace that stores it.
     pub fn failure(&self, version: &str) -> Option<(&str, &Failure)> {
-        self.0.iter().find_map(|status| {
-            let failure = status.findings.failure.as_ref()?;
-            let applies = status.state == ReleaseState::Failed || failure.version == version;
-            applies.then_some((status.namespace.as_str(), failure))
-        })
+        self.0.iter().find_map(|status| Some((status.namespace.as_str(), status.failure(version)?)))
     }
 
     /// Returns the worst state of the releases in the configuration `version`.
@@ -61,6 +71,11 @@ impl Statuses {
 
     pub fn pending(&self) -> impl Iterator<Item = &Status> {
         self.0.iter().filter(|status| status.state == ReleaseState::Pending)
+    }
+
+    /// Returns the releases for all readers whose failure stops the configuration `version`.
+    pub fn failed(&self, version: &str) -> impl Iterator<Item = &Status> {
+        self.0.iter().filter(move |status| status.track == Track::Main && status.failure(version).is_some())
     }
 
     /// Returns the namespace that has changed last; `None` if all are empty.

@@ -27,11 +27,13 @@ pub(super) struct Candidate<T> {
     pub releases: Vec<i64>,
     /// A later release with the same values in other ciphertexts. The cache takes its items.
     pub reencrypted: Option<Arc<Loaded<T>>>,
+    /// Says which of the earlier releases it is.
+    origin: &'static str,
 }
 
 impl<T> Candidate<T> {
     pub fn new(loaded: impl Into<Arc<Loaded<T>>>, releases: Vec<i64>) -> Self {
-        Self { loaded: loaded.into(), releases, reencrypted: None }
+        Self { loaded: loaded.into(), releases, reencrypted: None, origin: "" }
     }
 
     /// Names the origin, for a notice.
@@ -39,7 +41,7 @@ impl<T> Candidate<T> {
         match self.loaded.source {
             Source::Live => "the newest release".to_owned(),
             Source::DiskCache => "the cached configuration".to_owned(),
-            Source::Fallback => format!("the stable release {:?}", self.releases),
+            Source::Fallback => format!("{} {:?}", self.origin, self.releases),
         }
     }
 }
@@ -50,21 +52,24 @@ impl<T> Clone for Candidate<T> {
             loaded: self.loaded.clone(),
             releases: self.releases.clone(),
             reencrypted: self.reencrypted.clone(),
+            origin: self.origin,
         }
     }
 }
 
-/// The items of the stable release or of the cache. The validator sees them only if they are needed.
+/// The items of an earlier release or of the cache. The validator sees them only if they are needed.
 pub(super) struct Earlier {
     pub layers: BTreeMap<String, Items>,
     pub releases: Vec<i64>,
     pub revision: i64,
     pub source: Source,
+    /// Names an earlier release in a notice.
+    pub origin: &'static str,
 }
 
 impl From<Cached> for Earlier {
     fn from(Cached { layers, releases, revision, .. }: Cached) -> Self {
-        Self { layers, releases, revision, source: Source::DiskCache }
+        Self { layers, releases, revision, source: Source::DiskCache, origin: "" }
     }
 }
 
@@ -181,7 +186,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigTask<T> {
     /// Builds an earlier configuration; `None` if it is invalid for this application.
     pub async fn load_earlier(&self, earlier: Earlier) -> Option<Candidate<T>> {
         let loaded = self.decode(earlier.layers, earlier.revision, earlier.source, None).await.ok()?;
-        Some(Candidate::new(loaded, earlier.releases))
+        Some(Candidate { origin: earlier.origin, ..Candidate::new(loaded, earlier.releases) })
     }
 
     /// Removes configurations from `earlier` until one is valid, and returns that.
@@ -195,7 +200,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigTask<T> {
 
     /// Caches a configuration that the application has accepted.
     pub fn store(&self, accepted: &Candidate<T>) {
-        let Candidate { loaded, releases, reencrypted } = accepted;
+        let Candidate { loaded, releases, reencrypted, .. } = accepted;
         let loaded = reencrypted.as_ref().unwrap_or(loaded);
         if self.cache.is_none() || loaded.source == Source::DiskCache {
             return;

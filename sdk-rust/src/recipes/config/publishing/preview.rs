@@ -1,0 +1,92 @@
+//! What an action would change. The command line and the console show this, and then tie the action to it.
+
+use bytes::Bytes;
+
+use super::publish::Publish;
+use crate::error::{ErrorKind, Result};
+use crate::kv::Get;
+use crate::recipes::config::namespace::{Config, items_prefix};
+use crate::recipes::config::releases::history::{self, Snapshot};
+use crate::recipes::config::releases::ledger::ReleaseKind;
+use crate::recipes::config::secrets::masking::{ItemChange, Secrets};
+
+/// Stands for the schema in a list of changed items.
+const SCHEMA_PATH: &str = "(schema)";
+
+/// The result of [`Publish::review`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Preview {
+    /// The items that would change.
+    pub items: Vec<ItemChange>,
+    /// The change of the schema, if there is one.
+    pub schema: Option<ItemChange>,
+    /// Whether a rollback would end the running rollout too.
+    pub ends_rollout: bool,
+    /// The revision at which this holds, for [`Publish::unchanged_since`].
+    pub revision: i64,
+}
+
+impl Publish {
+    /// Makes all checks of [`Publish::commit`], and returns the items that would change. Writes nothing.
+    pub async fn preview(&self, show_secrets: bool) -> Result<Vec<ItemChange>> {
+        Ok(self.review(show_secrets).await?.items)
+    }
+
+    /// Like [`Publish::preview`], but returns all that would change.
+    pub async fn review(&self, show_secrets: bool) -> Result<Preview> {
+        self.review_on(self.config.snapshot().await?, show_secrets).await
+    }
+
+    /// Like [`Publish::review`], as if no rollout were running. So it compares with the items of all readers.
+    #[doc(hidden)]
+    pub async fn compare(&self, show_secrets: bool) -> Result<Preview> {
+        let mut snapshot = self.config.snapshot().await?;
+        snapshot.head.rollout = None;
+        snapshot.staged.clear();
+        self.review_on(snapshot, show_secrets).await
+    }
+
+    async fn review_on(&self, snapshot: Snapshot, show_secrets: bool) -> Result<Preview> {
+        self.check_arguments()?;
+        let revision = snapshot.revision;
+        let publish = self.completed(&snapshot);
+        let Some((plan, _)) = publish.prepare(&snapshot).await? else {
+            return Ok(Preview { revision, ..Preview::default() });
+        };
+
+        // An abort changes items only for the readers of the rollout.
+        let old = match plan.kind {
+            ReleaseKind::Abort => snapshot.items_with_staged(),
+            _ => snapshot.items.clone(),
+        };
+        let secrets = if show_secrets { Secrets::default() } else { publish.secrets(&snapshot) };
+        let [before, after] = [snapshot.schema.as_ref(), publish.schema_after(&snapshot)]
+            .map(|schema| schema.map(|text: &Bytes| String::from_utf8_lossy(text).into_owned()));
+        Ok(Preview {
+            items: history::item_changes(&old, &plan.items, &secrets),
+            schema: (before != after).then(|| ItemChange { path: SCHEMA_PATH.into(), before, after }),
+            ends_rollout: plan.kind == ReleaseKind::Rollback && snapshot.head.rollout.is_some(),
+            revision,
+        })
+    }
+}
+
+impl Config {
+    /// Returns whether anything in the namespace may have changed between `revision` and the snapshot.
+    pub(super) async fn has_changed_since(&self, snapshot: &Snapshot, revision: i64) -> Result<bool> {
+        if snapshot.head_revision.max(snapshot.changed_revision) > revision {
+            return Ok(true);
+        }
+        if snapshot.outside.values().all(Option::is_some) {
+            return Ok(false);
+        }
+
+        // A plain deletion leaves no revision behind.
+        let earlier = Get::prefix(items_prefix(&self.namespace)).at_revision(revision).count_only();
+        match self.client.get(earlier).await {
+            Err(error) if matches!(error.kind(), ErrorKind::Compacted { .. }) => Ok(true),
+            response => Ok(response?.count as usize != snapshot.items.len()),
+        }
+    }
+}
