@@ -4,6 +4,7 @@ import (
 	"errors"
 	"math/rand/v2"
 	"strconv"
+	"strings"
 	"testing"
 	"time"
 
@@ -70,6 +71,36 @@ func TestCF26_TheStateKeyRecordsThatAHealthCheckHasBegun(t *testing.T) {
 
 	outcomes <- nil
 	w.eventually("a stable release", func() bool { return w.run("get config/shop/head.state") == "" })
+}
+
+func TestCF26_ADeploymentKeepsWhatTheFleetRunsAndTheFleetClearsAFailure(t *testing.T) {
+	w := newWorld(t)
+	outcomes := make(chan error, 1)
+	w.run("config set shop size 1")
+	w.watch("a")
+	flaky := w.watch("b", manualChecks(outcomes))
+	w.run("config set shop size 1 --wait")
+
+	w.run("config set shop size 2")
+	w.awaitReport("a", phaseSettled, 2)
+	outcomes <- errors.New("a hiccup")
+	w.eventually("the failure", func() bool { return strings.Contains(w.run("get config/shop/head.state"), "hiccup") })
+	flaky.Close()
+
+	w.expectStart(w.watch("b"), Live, 2)
+	w.eventually("a stable release", func() bool { return w.run("get config/shop/head.state") == "" })
+}
+
+func TestCF4_AStartThatFailsWithTheStableReleaseTriesTheOneBefore(t *testing.T) {
+	w := newWorld(t)
+	w.watch("sidecar")
+	w.run("config set shop size 1 --wait")
+	w.run("config set shop size 2 --wait")
+
+	outcomes := make(chan error, 1)
+	outcomes <- errors.New("no such pool")
+	equal(t, w.watch("a", manualChecks(outcomes)).Current().Size, 1)
+	contains(t, w.logged(), "the previous stable release")
 }
 
 func TestCF26_AForgedStateKeyDoesNotBringBackAnOlderRelease(t *testing.T) {

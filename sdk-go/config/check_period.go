@@ -29,6 +29,8 @@ type checkPeriod[T any] struct {
 	isRoutineStart bool
 	// earlier has the remaining choices of the start.
 	earlier []earlier
+	// hasTriedPrevious is set once the start has come to its last choice, the previous stable release.
+	hasTriedPrevious bool
 }
 
 // startCallback passes the delivered configuration to the callback, once the previous call has returned.
@@ -104,8 +106,14 @@ func (d *delivery[T]) replacement(ctx context.Context) *candidate[T] {
 		d.rejected = nil
 		next = target
 	}
+	if next == nil && d.newest != nil && !d.hasTriedPrevious {
+		d.hasTriedPrevious = true
+		if previous := d.previous(ctx, d.newest); !previous.hasValuesOf(d.delivered) {
+			next = previous
+		}
+	}
 	if next != nil {
-		d.warn("start failed, trying " + next.source.describe())
+		d.warn("start failed, trying " + next.origin)
 	}
 	return next
 }

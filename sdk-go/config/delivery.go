@@ -6,6 +6,8 @@ import (
 	"reflect"
 	"slices"
 	"time"
+
+	"github.com/folkmoot/folkmoot/sdk-go/internal/store"
 )
 
 // keyFileInterval is the time between two looks at the key file, while a release with secrets is invalid.
@@ -145,10 +147,11 @@ func (d *delivery[T]) receive(ctx context.Context, newest *received) {
 	}
 
 	isAnnounced := hasSameItems && d.invalid != nil && !d.isTooLarge
+	isOneRelease := d.isOneRelease(newest)
 	d.newest = newest
 	d.isTooLarge = false
 	d.keyDigest = keyFileDigest(d.keyFile)
-	d.target, d.invalid = d.loadTarget(ctx)
+	d.target, d.invalid = d.loadTarget(ctx, isOneRelease)
 
 	switch {
 	case ctx.Err() != nil:
@@ -161,7 +164,7 @@ func (d *delivery[T]) receive(ctx context.Context, newest *received) {
 	}
 }
 
-func (d *delivery[T]) loadTarget(ctx context.Context) (*candidate[T], error) {
+func (d *delivery[T]) loadTarget(ctx context.Context, isOneRelease bool) (*candidate[T], error) {
 	// A release for other readers, or the return to the running one, needs no validation.
 	lastGood := cmp.Or(d.accepted, d.delivered)
 	for _, known := range []*candidate[T]{d.delivered, lastGood} {
@@ -169,7 +172,30 @@ func (d *delivery[T]) loadTarget(ctx context.Context) (*candidate[T], error) {
 			return &candidate[T]{known.parsed, d.newest.content}, nil
 		}
 	}
-	return d.load(ctx, d.newest.content, Live, lastGood)
+	target, err := d.load(ctx, d.newest.content, Live, lastGood)
+	if err == nil && isOneRelease {
+		if err := checkRenames(lastGood.parsed, target.parsed); err != nil {
+			return nil, d.newest.fault(store.Rejected, d.name, err)
+		}
+	}
+	return target, err
+}
+
+// isOneRelease reports whether next differs from the last good configuration by one release, and by rejected ones.
+// Several releases may each be right although they look wrong together. A retry says that the release is meant.
+func (d *delivery[T]) isOneRelease(next *received) bool {
+	if d.target == nil && d.invalid == nil {
+		return false
+	}
+	if d.newest.layers.equal(next.layers) {
+		return d.invalid != nil && d.newest.version == next.version
+	}
+	var steps int64
+	for index, release := range next.releases {
+		steps += release - d.newest.releases[index]
+	}
+	wasRejected := d.invalid != nil || d.newest.statuses.state(d.newest.version) == stateFailed
+	return steps == 1 && (wasRejected || cmp.Or(d.accepted, d.delivered).hasValuesOf(d.target))
 }
 
 func (d *delivery[T]) announceRejection(revision int64, reason error) {

@@ -20,6 +20,7 @@ type releaseKind string
 const (
 	kindPublish releaseKind = "publish"
 	kindRollout releaseKind = "rollout"
+	kindOutside releaseKind = "outside"
 )
 
 // record describes one release. Its values lie in a key of their own.
@@ -31,6 +32,10 @@ type record struct {
 	IsPartial bool `json:"is_partial"`
 	// Purged lists the items from which secrets were removed.
 	Purged []string `json:"purged"`
+	// Verdicts has the states of the releases that were in use until this one.
+	Verdicts map[int64]struct {
+		State releaseState `json:"state"`
+	} `json:"verdicts"`
 
 	revision int64
 }
@@ -44,6 +49,8 @@ type history struct {
 	oldest int64
 	// stable is kept even if it is older.
 	stable int64
+	// hasPlainPut is set if the items differ from those of the last release.
+	hasPlainPut bool
 }
 
 // parsedBytes estimates the memory of a JSON record after it is decoded.
@@ -59,6 +66,7 @@ func readHistory(ctx context.Context, connection *store.Store, namespace string)
 		clientv3.OpGet(keyOf(namespace, headName)),
 		clientv3.OpGet(itemsPrefix(namespace), clientv3.WithPrefix()),
 		clientv3.OpGet(recordsPrefix, clientv3.WithPrefix()),
+		clientv3.OpGet(keyOf(namespace, stateName)),
 	}
 	response, err := connection.Txn(store.Idempotent(ctx)).Then(reads...).Commit()
 	if err != nil {
@@ -95,6 +103,11 @@ func readHistory(ctx context.Context, connection *store.Store, namespace string)
 	}
 
 	h.stable = newest.Stable
+	stateKV := firstOf(response.Responses[3].GetResponseRange().GetKvs())
+	if storedState(stateKV, firstOf(headKVs).GetModRevision(), false) == stateStable {
+		h.stable = newest.Release
+	}
+	h.hasPlainPut = newest.Items != h.items.digest()
 	// A state before a missing record may be incomplete.
 	h.oldest = last
 	for h.oldest > newest.Oldest && h.records[h.oldest-1] != nil {
@@ -130,6 +143,38 @@ func (h *history) manifest(release int64) map[string]int64 {
 		}
 	}
 	return storedIn
+}
+
+// digests returns those of the items of a release.
+func (h *history) digests(release int64) map[string]string {
+	digests := map[string]string{}
+	for path, number := range h.manifest(release) {
+		digests[path] = *h.records[number].Changes[path]
+	}
+	return digests
+}
+
+// previousStable returns the last kept release that was stable with other items than the stable one, or 0. There is none
+// after a plain put, which a return would silently undo.
+func (h *history) previousStable() int64 {
+	wasStable := map[int64]bool{}
+	for _, later := range slices.Sorted(maps.Keys(h.records)) {
+		for number, verdict := range h.records[later].Verdicts {
+			wasStable[number] = verdict.State == stateStable
+		}
+	}
+
+	stable := h.digests(h.stable)
+	for number := h.stable - 1; number >= h.oldest && !h.hasPlainPut; number-- {
+		entry := h.records[number]
+		if entry == nil || entry.Kind == kindOutside {
+			break
+		}
+		if entry.Kind != kindRollout && wasStable[number] && !maps.Equal(h.digests(number), stable) {
+			return number
+		}
+	}
+	return 0
 }
 
 // readItems returns the items of a release, or nil if they are no longer complete.

@@ -26,6 +26,8 @@ type parsed[T any] struct {
 	source Source
 	// unused lists the paths for which the type has no field.
 	unused []string
+	// origin names the release or the cache in a log.
+	origin string
 }
 
 // candidate is a valid configuration, which the program may still reject. It is immutable. Releases with equal values
@@ -117,7 +119,7 @@ func (l *loader[T]) load(ctx context.Context, stored content, source Source, old
 		cause := &applicationError{step: "configuration rejected by the validator", cause: err}
 		return nil, stored.fault(store.Rejected, l.name, cause)
 	}
-	return &candidate[T]{&parsed[T]{value, tree, source, unused}, stored}, nil
+	return &candidate[T]{&parsed[T]{value, tree, source, unused, "the newest release"}, stored}, nil
 }
 
 // messageOf returns the text of an error without its code.
@@ -165,10 +167,20 @@ func (s *settings) warnOfEmptyNamespaces(now, before layers) {
 	}
 }
 
-// earlier holds the items of the stable release or of the cache. The validator sees them only if they are needed.
+// earlier holds the items of an earlier release or of the cache. The validator sees them only if they are needed.
 type earlier struct {
 	content
 	source Source
+	origin string
+}
+
+func (c *cached) asEarlier() *earlier {
+	return &earlier{c.content, DiskCache, "the cached configuration"}
+}
+
+// hasItemsOf is false if either is nil.
+func (e *earlier) hasItemsOf(other *earlier) bool {
+	return e != nil && other != nil && e.layers.equal(other.layers)
 }
 
 // nextEarlier returns the first valid configuration or nil, and the choices after it.
@@ -176,21 +188,12 @@ func (l *loader[T]) nextEarlier(ctx context.Context, choices []earlier) (*candid
 	for index, next := range choices {
 		loaded, err := l.load(ctx, next.content, next.source, nil)
 		if err == nil {
+			loaded.origin = next.origin
 			return loaded, choices[index+1:]
 		}
-		l.warn(next.source.describe()+" cannot be used", "error", err)
+		l.warn(next.origin+" cannot be used", "error", err)
 	}
 	return nil, nil
-}
-
-func (s Source) describe() string {
-	switch s {
-	case DiskCache:
-		return "the cached configuration"
-	case Fallback:
-		return "the stable release"
-	}
-	return "the newest release"
 }
 
 // save caches a configuration that the program has accepted.

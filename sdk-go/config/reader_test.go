@@ -55,6 +55,17 @@ func TestCF12_AnEmptyNamespaceAndUnusedItemsAreLogged(t *testing.T) {
 	contains(t, w.logged(), "unused=sise")
 }
 
+func TestCF12_AMistypedNameIsRejectedUntilARetry(t *testing.T) {
+	w := newWorld(t)
+	w.run("config set shop _.json", `{"size": 5}`)
+	reader := w.watch("a")
+
+	contains(t, w.refused(`config set shop _.json {"sise":6} --wait`), "removes a value in use")
+	equal(t, reader.Current().Size, 5)
+	w.run("config retry shop --wait")
+	equal(t, reader.Current().Size, 0)
+}
+
 func TestCF23_ARejectingCallbackReturnsToTheLastGoodValueAlsoAfterARestart(t *testing.T) {
 	w := newWorld(t)
 	calls := make(chan string, 10)

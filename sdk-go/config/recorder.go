@@ -19,6 +19,8 @@ const (
 	// A reader reads the reports again within this time for each reader, so all together do it about twice a second.
 	pausePerReader    = time.Second
 	recordAttemptsMax = 8
+	// afterFailure is the time in which the reader that has failed updates its report, or returns after a crash.
+	afterFailure = 5 * time.Second
 )
 
 // recordRejection blames the last change if it is a pending release that this reader may decide, and else its own
@@ -69,7 +71,11 @@ func (r *reporter) recordSuccess(ctx context.Context, now progress, isFirst bool
 	}
 
 	var pause time.Duration
-	for _, s := range now.statuses.pending() {
+	for _, s := range now.statuses.undecided(now.version) {
+		if isFirst && s.stops(now.version) {
+			pause = max(pause, afterFailure)
+			continue
+		}
 		readers := int64(1)
 		count, err := r.store.Get(ctx, keyOf(s.namespace, readersFolder), clientv3.WithPrefix(), clientv3.WithCountOnly())
 		if err == nil {
@@ -105,7 +111,7 @@ func (r *reporter) record(ctx context.Context, now progress, s status) error {
 		conditions = append(conditions, clientv3.Compare(clientv3.ModRevision(key), "=", kv.GetModRevision()))
 
 		found := readFindings(kv)
-		known := evidence{Outcome: now.outcome, IsLeaving: now.isLeaving}
+		known := evidence{Outcome: now.outcome, IsLeaving: now.isLeaving, IsRollout: s.isSelected}
 		known.HasCheck = r.restart != nil
 		known.NeedsCheck = found.NeedsCheck
 		known.State = storedState(kv, s.headRevision, s.state == stateStable)
@@ -113,7 +119,7 @@ func (r *reporter) record(ctx context.Context, now progress, s status) error {
 			known.State = stateFailed
 		}
 		if now.outcome == outcomeAccepted {
-			if known.IsAwaited, err = r.isAwaited(ctx, s, found); err != nil {
+			if known.IsAwaited, err = r.isAwaited(ctx, s, found, known.State); err != nil {
 				return err
 			}
 		}
@@ -123,8 +129,15 @@ func (r *reporter) record(ctx context.Context, now progress, s status) error {
 		case noChange:
 			return nil
 		case markStable:
-			created := clientv3.CreateRevision(keyOf(s.namespace, readersFolder))
-			conditions = append(conditions, clientv3.Compare(created, "<", read.Header.GetRevision()+1).WithPrefix())
+			// This reader has yet to receive the failure, and its cause may have yet to show in a report.
+			if !found.hasSameFailure(s.findings) {
+				return nil
+			}
+			reported := clientv3.CreateRevision(keyOf(s.namespace, readersFolder))
+			if known.State == stateFailed {
+				reported = clientv3.ModRevision(keyOf(s.namespace, readersFolder))
+			}
+			conditions = append(conditions, clientv3.Compare(reported, "<", read.Header.GetRevision()+1).WithPrefix())
 			change = clientv3.OpDelete(key)
 		case requireCheck:
 			found.NeedsCheck = true
@@ -156,19 +169,19 @@ func firstOf(kvs []*mvccpb.KeyValue) *mvccpb.KeyValue {
 }
 
 // isAwaited reports whether another reader of the release has yet to accept it.
-func (r *reporter) isAwaited(ctx context.Context, s status, found findings) (bool, error) {
-	if len(found.Passed) >= passesMax {
+func (r *reporter) isAwaited(ctx context.Context, s status, found findings, state releaseState) (bool, error) {
+	if len(found.Passed) >= passesMax && state != stateFailed {
 		return false, nil
 	}
 	reports, isPartial, err := readReports(ctx, r.store, s.namespace)
 	return isPartial || slices.ContainsFunc(reports, func(other *report) bool {
 		// The main release also waits for the readers of a rollout, because an abort returns them to it.
 		receivesIt := !s.isSelected || s.rollout.selects(s.namespace, &other.identity)
-		runsIt := other.Release == s.release && other.Phase == phaseSettled && other.Rejection == nil
 		repeatsPass := other.isChecking(checkRepeatsNewest) && found.hasPassed(other.ID)
 		hasNeverWorked := other.Release == 0 && other.Phase == phaseSettled && other.Rejection != nil
 		isOwn := other.key == r.reportKey(s.namespace)
-		return receivesIt && !isOwn && !runsIt && !repeatsPass && !hasNeverWorked
+		isExcused := state != stateFailed && (repeatsPass || hasNeverWorked)
+		return receivesIt && !isOwn && !other.runs(s.release) && !isExcused
 	}), err
 }
 
@@ -183,7 +196,7 @@ func (r *reporter) hasUnseenFailure(ctx context.Context, seen statuses) (bool, e
 			return false, err
 		}
 		found := readFindings(firstOf(response.Kvs))
-		if found.hasFailure() && (!s.hasFailure() || *found.Failure != *s.Failure) {
+		if found.hasFailure() && !found.hasSameFailure(s.findings) {
 			return true, nil
 		}
 	}

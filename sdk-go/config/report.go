@@ -108,6 +108,11 @@ type instance struct{ id, process string }
 
 func (r *report) instance() instance { return instance{r.ID, r.Process} }
 
+// runs reports whether the reader runs this release in good health.
+func (r *report) runs(release int64) bool {
+	return r.Release == release && r.Phase == phaseSettled && r.Rejection == nil
+}
+
 func (r *report) isChecking(kinds ...checkKind) bool {
 	return r.Phase == phaseChecking && slices.Contains(kinds, r.Check)
 }

@@ -29,6 +29,10 @@ const (
 	chooseNewest choice = "newest"
 	chooseStable choice = "stable"
 	chooseCache  choice = "cache"
+	// chooseRunning is an earlier release that all live readers run.
+	chooseRunning choice = "running"
+	// choosePrevious is the release that was stable before the stable one.
+	choosePrevious choice = "previous"
 )
 
 // startFacts is what a starting process knows about the newest release.
@@ -37,6 +41,8 @@ type startFacts struct {
 	// HasPassed is set if an earlier process of this instance has accepted it.
 	HasPassed     bool `json:"has_passed"`
 	HasOtherCache bool `json:"has_other_cache"`
+	// IsRunning is set if all live readers, at least one, run it in good health.
+	IsRunning bool `json:"is_running"`
 }
 
 // needsSlot reports whether the newest release is a change for this instance, which needs a slot in a batch.
@@ -46,10 +52,11 @@ func (s startFacts) needsSlot() bool {
 
 // order returns the order in which the process tries values until some work. It skips those that are missing.
 func (s startFacts) order(isBatchFull bool) []choice {
-	if s.State == stateFailed || s.needsSlot() && isBatchFull {
-		return []choice{chooseStable, chooseCache, chooseNewest}
+	isHeldBack := s.State == stateFailed || s.needsSlot() && isBatchFull
+	if isHeldBack && !s.IsRunning {
+		return []choice{chooseRunning, chooseStable, chooseCache, chooseNewest, choosePrevious}
 	}
-	return []choice{chooseNewest, chooseStable, chooseCache}
+	return []choice{chooseNewest, chooseStable, chooseCache, choosePrevious}
 }
 
 // mayTry reports whether a running process may try the newest release.
@@ -75,6 +82,8 @@ type evidence struct {
 	// HasCheck is set if this reader has a health check period, and NeedsCheck if one with such a period has tried it.
 	HasCheck   bool `json:"has_check"`
 	NeedsCheck bool `json:"needs_check"`
+	// IsRollout is set for the release of a rollout, whose readers are too few to clear a failure.
+	IsRollout bool `json:"is_rollout"`
 }
 
 // decision is a reader's change of the state key.
@@ -89,14 +98,17 @@ const (
 )
 
 func (e evidence) decide() decision {
+	isConclusive := !e.IsAwaited && (e.HasCheck || !e.NeedsCheck)
 	switch {
+	case e.State == stateFailed && e.Outcome == outcomeAccepted && isConclusive && !e.IsRollout:
+		return markStable
 	case e.State != stateFailed && e.Outcome == outcomeRejected:
 		return recordFailure
 	case e.State != statePending, e.Outcome == outcomeChecking && e.NeedsCheck:
 		return noChange
 	case e.Outcome == outcomeChecking:
 		return requireCheck
-	case !e.IsAwaited && (e.HasCheck || !e.NeedsCheck):
+	case isConclusive:
 		return markStable
 	case e.IsLeaving:
 		return recordPass

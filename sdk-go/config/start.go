@@ -3,16 +3,10 @@ package config
 import (
 	"context"
 	"errors"
-	"maps"
-	"slices"
 	"strings"
-	"time"
 
 	"github.com/folkmoot/folkmoot/sdk-go/internal/store"
 )
-
-// stableReadMax is the time for reading the stable release, also through a short outage.
-const stableReadMax = 10 * time.Second
 
 // beginning is the state with which a reader starts.
 type beginning[T any] struct {
@@ -95,7 +89,7 @@ func (l *loader[T]) withoutStore(ctx context.Context, cause error) *candidate[T]
 	if entry == nil || code != store.Unavailable && code != store.InvalidConfig && code != store.ClusterReset {
 		return nil
 	}
-	first, _ := l.nextEarlier(ctx, []earlier{{entry.content, DiskCache}})
+	first, _ := l.nextEarlier(ctx, []earlier{*entry.asEarlier()})
 	if first != nil {
 		l.warn("using the cached configuration", "error", cause)
 	}
@@ -111,83 +105,49 @@ func (l *loader[T]) chooseFirst(ctx context.Context, newest *received, reporter 
 	hasPassedHere := entry != nil && !facts.HasOtherCache && entry.hasPassedCheck
 	facts.HasPassed = hasPassedHere || l.identity != nil && newest.statuses.latest().hasPassed(l.identity.ID)
 
+	var cache, stable, running *earlier
+	if facts.HasOtherCache {
+		cache = entry.asEarlier()
+	}
 	// A reader without a callback cannot fail later.
-	var stable *content
 	if facts.State == stateFailed || invalid != nil || l.apply != nil {
-		stable = l.stable(ctx, newest)
+		stable = l.fallback(ctx, newest, fallback{choice: chooseStable})
 	}
 	// Equal values get only one try.
-	if stable != nil && entry != nil && entry.layers.equal(stable.layers) {
+	if stable.hasItemsOf(cache) {
 		stable = nil
 	}
 
 	claimsSlot := l.restart != nil && invalid == nil && facts.State != stateFailed && facts.needsSlot()
-	order := facts.order(claimsSlot && !reporter.claimSlot(ctx, newest))
+	isBatchFull := claimsSlot && !reporter.claimSlot(ctx, newest)
+	if doubted := newest.inDoubt(); doubted.namespace != "" && (facts.State == stateFailed || isBatchFull) {
+		others := l.readFleet(ctx, doubted)
+		facts.IsRunning = others.runsNewest
+		if running = l.running(ctx, newest, others, cache); running.hasItemsOf(cache) {
+			running, cache = cache, nil
+		}
+	}
+
+	// The previous release is read only if it's needed, or else each start would read the history.
+	available := map[choice]*earlier{chooseRunning: running, chooseStable: stable, chooseCache: cache}
+	order := facts.order(isBatchFull)
 	var choices []earlier
 	for _, next := range order {
-		switch {
-		case next == chooseStable && stable != nil:
-			choices = append(choices, earlier{*stable, Fallback})
-		case next == chooseCache && facts.HasOtherCache:
-			choices = append(choices, earlier{entry.content, DiskCache})
+		if available[next] != nil {
+			choices = append(choices, *available[next])
 		}
 	}
 
+	var first *candidate[T]
 	if order[0] != chooseNewest || invalid != nil {
-		var first *candidate[T]
-		if first, choices = l.nextEarlier(ctx, choices); first != nil {
-			l.warn("using "+first.source.describe(), "releases", first.releases, "newest", facts.State)
-			return beginning[T]{first: first, isRoutine: true, earlier: choices}, nil
-		}
+		first, choices = l.nextEarlier(ctx, choices)
 	}
-	return beginning[T]{first: live, isRoutine: !facts.needsSlot(), earlier: choices}, invalid
-}
-
-// stable is like readStable, but outlasts a short outage, and logs a failure.
-func (s *settings) stable(ctx context.Context, newest *received) *content {
-	ctx, cancel := context.WithTimeout(ctx, stableReadMax)
-	defer cancel()
-
-	var backoff store.Backoff
-	for {
-		stable, err := s.readStable(ctx, newest)
-		if err == nil {
-			return stable
-		}
-		if !store.IsOutage(err) || backoff.Wait(ctx) != nil {
-			s.warn("cannot read the stable release", "error", err)
-			return nil
-		}
+	if first == nil && invalid != nil {
+		first = l.previous(ctx, newest)
 	}
-}
-
-// readStable reads the stable release of each namespace that has one. It returns nil if that leaves the newest items,
-// or none.
-func (s *settings) readStable(ctx context.Context, newest *received) (*content, error) {
-	stable := &content{layers: maps.Clone(newest.layers), releases: slices.Clone(newest.releases)}
-	for _, layer := range newest.statuses {
-		if layer.fallback <= 0 {
-			continue
-		}
-		past, err := readHistory(ctx, s.store, layer.namespace)
-		if err != nil {
-			return nil, err
-		}
-		items, err := past.readItems(ctx, s.store, layer.fallback)
-		if err != nil {
-			return nil, err
-		}
-		if items == nil {
-			return nil, store.Errorf(store.FailedPrecondition, "its values were purged or deleted release=%d", layer.fallback)
-		}
-
-		stable.layers[layer.namespace] = items
-		stable.releases[slices.Index(s.namespaces, layer.namespace)] = layer.fallback
-		stable.revision = max(stable.revision, past.records[layer.fallback].revision)
+	if first == nil {
+		return beginning[T]{first: live, isRoutine: facts.IsRunning || !facts.needsSlot(), earlier: choices}, invalid
 	}
-
-	if stable.layers.equal(newest.layers) || stable.layers.isEmpty() {
-		return nil, nil
-	}
-	return stable, nil
+	l.warn("using "+first.origin, "releases", first.releases, "newest", facts.State)
+	return beginning[T]{first: first, isRoutine: true, earlier: choices}, nil
 }

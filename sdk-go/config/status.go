@@ -3,6 +3,7 @@ package config
 import (
 	"encoding/json"
 	"fmt"
+	"reflect"
 	"slices"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
@@ -47,6 +48,10 @@ func (f findings) hasFailureOf(version string) bool {
 	return f.hasFailure() && f.Failure.Version == version
 }
 
+func (f findings) hasSameFailure(other findings) bool {
+	return reflect.DeepEqual(f.Failure, other.Failure)
+}
+
 func (f findings) hasPassed(id string) bool { return slices.Contains(f.Passed, digest([]byte(id))) }
 
 // storedState returns the state that a key shows. A key that is newer than the head was created by a reader, and cannot
@@ -80,13 +85,16 @@ func (s status) stateKey() string {
 	return keyOf(s.namespace, stateName)
 }
 
+// stops reports whether a stored failure applies to this version of the configuration.
+func (s status) stops(version string) bool { return s.state == stateFailed || s.hasFailureOf(version) }
+
 // statuses has an element for each namespace with releases, ending with the reader's own. A passive reader has none.
 type statuses []status
 
 // stopReason describes the stored failure of a version of the configuration. It is empty if there is none.
 func (all statuses) stopReason(version string) string {
 	for _, s := range all {
-		if s.state == stateFailed || s.hasFailureOf(version) {
+		if s.stops(version) {
 			return fmt.Sprintf("stopped, because reader %s rejected the release: %s; roll it back, or run config retry %s",
 				s.Failure.Reader, s.Failure.Reason, s.namespace)
 		}
@@ -117,6 +125,13 @@ func (all statuses) withFailuresOnly() statuses {
 
 func (all statuses) pending() statuses {
 	return slices.DeleteFunc(slices.Clone(all), func(s status) bool { return s.state != statePending })
+}
+
+// undecided returns the releases that a reader's success can make stable: pending ones, and failed ones for all readers.
+func (all statuses) undecided(version string) statuses {
+	return slices.DeleteFunc(slices.Clone(all), func(s status) bool {
+		return s.state != statePending && (s.isSelected || !s.stops(version))
+	})
 }
 
 // latest returns the namespace that has changed last, or the zero value if all are empty.
