@@ -49,7 +49,7 @@ def play(stage: Stage) -> None:
     all_use("hello", 500)
 
     stage.say("publish two items in one transaction; no service uses one without the other")
-    config.publish({"greeting": "good day", "timeout_ms": "250"})
+    config.wait_for_readers(config.publish({"greeting": "good day", "timeout_ms": "250"}), 60)
     all_use("good day", 250)
 
     stage.say("publish a timeout that is not a number; no service receives it")

@@ -20,6 +20,8 @@ steps:
   - {actor: a, op: config.publish, args: {namespace: app, items: {name: new}, attrs: {ring: canary}}}
   - {actor: a, op: config.promote, args: {namespace: app}, expect: {result: {number: 5, paths: [name]}}}
   - {actor: a, collect: others, until: {new: {name: new}}}
+  - {actor: a, op: config.publish, args: {namespace: app, items: {name: new}}, save: promoted}
+  - {actor: a, op: config.wait, args: {namespace: app, revision: $promoted.revision, min_readers: 1}}
   - {actor: a, op: config.publish, args: {namespace: app, items: {name: bad, limits/min: "9"}}, save: bad}
   - {actor: a, op: config.wait, args: {namespace: app, revision: $bad.revision, min_readers: 1}, expect: {error: REJECTED}}
   - {actor: a, op: config.get, args: {namespace: app, path: name}, expect: {result: new}}
