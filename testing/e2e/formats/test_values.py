@@ -20,7 +20,7 @@ SHAPES = "N 0N 00N -N +N -0 -0.0 N.0 N.N N.N0 0.000000N N. .N NeD NED N.Ne-D 1e+
 SHAPES += " NNN N.NNNNN 2024-0D-1D 2024-01-0Dt10:00:00.D00z 1D:00:00.0"
 JSON_LITERAL = r"-?(0|[1-9]\d*)(\.\d+)?([eE][-+]?\d+)?|true|false"
 TOML_LITERAL = rf"{JSON_LITERAL}|\+\d+|0[xob]\d+|\d+_\d+|2024-.*|\d\d:00:00\.0"
-TEMPLATE = "{% for name, value in config('NAMESPACE') | items %}{{ name }}\0{{ value }}\0{% endfor %}"
+TEMPLATE = r"{% for pair in config('NAMESPACE') | items %}{{ pair | join('\u0000') }}{{ '\u0000' }}{% endfor %}"
 
 
 class Entry(NamedTuple):

@@ -37,7 +37,7 @@ record OctalDecoder<T>(Decoder<T> decoder, boolean asWritten) implements Decoder
 
     @Override
     public List<String> unused(String json) throws Exception {
-        return decoder.unused(json);
+        return decoder.unused(withOctalNumbers(json));
     }
 
     /** Throws if a number field takes a value such as {@code 0400}. The native client adds the advice. */
