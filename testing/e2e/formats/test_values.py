@@ -59,6 +59,8 @@ def line(kind, entry):
         case "yaml":
             return f"{name}: {text if is_bare else quoted}"
         case "properties":
+            # An invisible character at an edge is refused without an escape.
+            escaped = escaped.replace("\u00a0", r"\u00a0").replace("\u2028", r"\u2028")
             return f"{name}=" + re.sub(r"^[ \t]", r"\\\g<0>", escaped)
         case "env":
             return f"{name}={text}" if is_bare else f'{name}="{escaped}"'
@@ -73,8 +75,8 @@ def batch(rng, kind, size):
     rng.shuffle(entries)
     if kind in ("txt", "plain"):
         suffix = ".txt" if kind == "txt" else ""
-        # A plain item drops the line break after a single line.
-        entries = [one for one in entries if suffix or not one.text.endswith("\n")][:ITEMS_PER_BATCH]
+        # A plain item drops its padding, and refuses an invisible character at an edge.
+        entries = [one for one in entries if suffix or one.text == one.text.strip()][:ITEMS_PER_BATCH]
         entries.sort(key=lambda one: one.name + suffix)
         return {one.name + suffix: one.text for one in entries}, entries
 
