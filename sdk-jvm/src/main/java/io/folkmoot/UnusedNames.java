@@ -20,6 +20,8 @@ final class UnusedNames {
     private static final String MISFIT = "[[{\"\":[]}],0]";
     /** Each costs a call of the decoder. */
     private static final int TRIALS_MAX = 100;
+    /** The text that all trials may decode. They count towards the validator's time limit. */
+    private static final int TRIAL_CHARS_MAX = 2 << 20;
 
     /** A top-level name, and the position of its value. */
     private record Entry(String name, int start, int end) {}
@@ -37,7 +39,7 @@ final class UnusedNames {
         Set<String> fields = fieldsOf(model.getClass());
         return entries(json).stream()
                 .filter(entry -> !fields.contains(letters(entry.name())))
-                .limit(TRIALS_MAX)
+                .limit(Math.min(TRIALS_MAX, TRIAL_CHARS_MAX / json.length()))
                 .filter(entry -> ignores(decoder, json, entry, isComparable ? model : null))
                 .map(Entry::name)
                 .toList();
