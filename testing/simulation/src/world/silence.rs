@@ -1,6 +1,7 @@
 //! The checks of [`crate::plan::Profile::Silent`], which hold *during* each fault.
 
 use super::World;
+use super::host::Host;
 use crate::faults::{Episode, FaultKind};
 use crate::network::HostIndex;
 use crate::time::{MS, Nanos, SEC};
@@ -39,7 +40,9 @@ impl World {
             _ => {}
         }
 
-        for other in self.hosts.iter().filter(|other| other.id != id) {
+        // After the faults, one member may be killed for a while, and is then reported rightly.
+        let was_killed = |host: &Host| host.running.is_none() || host.generation > 1;
+        for other in self.hosts.iter().filter(|other| other.id != id && !was_killed(other)) {
             let is_reported = status.silent_members.contains(&other.id);
             let is_paused = other.paused_until > fault.at;
             if is_paused && !is_reported && has_lasted(REPORTED_WITHIN) {
