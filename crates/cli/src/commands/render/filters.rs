@@ -23,11 +23,11 @@ const FUEL_PER_PARSED_BYTE: u64 = 2;
 type Wrapper = fn(&mut State, Call) -> Computed;
 
 /// Jinja's filters, with the functions that call them. A template can't reach one that is missing here.
-const WRAPPERS: [(&[&str], Wrapper); 16] = [
-    (
-        &["upper", "lower", "title", "capitalize", "escape", "e", "safe", "lines", "indent", "urlencode"],
-        |state, call| call.apply_to(state, 1, text),
-    ),
+const WRAPPERS: [(&[&str], Wrapper); 17] = [
+    (&["upper", "lower", "title", "capitalize", "escape", "e", "safe", "lines", "indent"], |state, call| {
+        call.apply_to(state, 1, text)
+    }),
+    (&["urlencode"], |state, call| call.apply_to(state, 1, text_or_query)),
     (&["trim", "split"], |state, call| call.apply_to(state, 2, text)),
     (&["replace"], |state, call| call.apply_to(state, 3, text)),
     (&["abs", "round"], |state, call| call.apply_to(state, 1, number)),
@@ -46,6 +46,15 @@ const WRAPPERS: [(&[&str], Wrapper); 16] = [
     (&["tojson"], to_json),
     (&["format"], format),
 ];
+
+/// Returns a text, or the parameters of a query as a map of texts.
+fn text_or_query(value: &Value) -> Computed {
+    if value.kind() != minijinja::value::ValueKind::Map {
+        return text(value);
+    }
+    let pairs = value.try_iter()?.map(|name| Ok((text(&name)?, text(&value.get_item(&name)?)?)));
+    Ok(Value::from_pairs(pairs.collect::<Result<Vec<_>, Error>>()?))
+}
 
 /// A call of one of Jinja's filters.
 pub struct Call {

@@ -228,7 +228,9 @@ fn order(left: &Value, right: &Value) -> Result<Ordering, Error> {
 /// because their digits are in the same places.
 pub fn check_text_order(left: &Value, right: &Value) -> Result<(), Error> {
     let shape = |value: &Value| {
-        let text = value.as_str().filter(|text| text.starts_with(|first: char| first.is_ascii_digit()))?;
+        let text = value.as_str()?;
+        let text = text.strip_prefix(['v', 'V']).unwrap_or(text);
+        let text = Some(text).filter(|text| text.starts_with(|first: char| first.is_ascii_digit()))?;
         Some(text.replace(|digit: char| digit.is_ascii_digit(), "0"))
     };
     match (shape(left), shape(right)) {
