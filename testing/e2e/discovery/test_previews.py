@@ -3,7 +3,8 @@
 import re
 import subprocess
 
-from test_configuration import read, refusal
+from harness import until
+from test_configuration import read, refusal, start
 from test_secrets import Key, Shop
 
 
@@ -41,6 +42,23 @@ def test_cf_8_a_rollout_keeps_its_readers_and_lets_other_values_go_to_everyone(s
     assert "name a release" in refusal(stage, "config", "rollback", "shop")
     stage.cli("config", "promote", "shop")
     assert read(stage, "config", "get", "shop", "--tree") == {"flags": {"a": True, "b": True}}
+
+
+def test_cf_8_a_reader_in_a_rollout_stops_a_later_release_for_everyone(stage):
+    stage.cli("config", "set", "shop", "mode", "good")
+    reader = ["config", "exec", "shop", "--prefix=S_", "--id=canary", "--min-uptime=1s"]
+    start(stage, "exec", *reader, "--", "sh", "-c", "test $S_MODE = good && sleep 600")
+    until(lambda: "stable" in stage.cli("config", "history", "shop"))
+    stage.cli("config", "set", "shop", "rps", "2", "--label=id=canary", "--wait")
+
+    stage.cli("config", "set", "shop", "mode", "bad")
+    until(lambda: read(stage, "config", "history", "shop")[0]["state"] == "failed")
+    assert stage.cli("config", "exec", "shop", "--prefix=S_", "--once", "--", "printenv", "S_MODE") == "good\n"
+
+
+def test_a_diff_with_a_mistyped_namespace_shows_no_file(stage):
+    result = run(stage, "diff", "shpo", "db.yaml", stage.write("db.yaml", "password: hunter2\n"))
+    assert (result.returncode, result.stdout) == (2, "") and "does not exist" in result.stderr
 
 
 def test_cf_24_a_key_rotates_during_a_rollout(stage):

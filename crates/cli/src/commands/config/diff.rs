@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use folkmoot_client::recipes::config::{ItemChange, Preview, Secrets};
+use folkmoot_client::recipes::config::{Config, ItemChange, Preview, Secrets};
 use serde_json::json;
 use similar::{Algorithm, ChangeTag};
 
@@ -82,11 +82,7 @@ impl DiffArgs {
     async fn compare_folder(&self, context: &Context, dir: &Path) -> Result<bool> {
         log_warnings();
         let config = self.key.apply(context.store().await?.config(&self.namespace));
-        // Without its schema, the diff would show the folder's secrets.
-        if config.items().await?.0.is_empty() && config.history().await?.is_empty() {
-            let why = "configuration namespace does not exist, check its name";
-            return Err(Failure::new(format!("{why}; namespace={:?}", self.namespace)));
-        }
+        self.check_exists(&config).await?;
         let mut publish = folder::add_to(config.publish(), folder::read(dir)?);
         if let Some(file) = &self.schema {
             publish = publish.schema(Some(&content(file)?));
@@ -95,6 +91,15 @@ impl DiffArgs {
         let preview = publish.compare(self.secrets.show_secrets).await?;
         print_preview(context, &preview)?;
         Ok(preview.items.is_empty() && preview.schema.is_none())
+    }
+
+    /// Fails for a mistyped namespace. Without its schema, the diff would show the secrets in local files.
+    async fn check_exists(&self, config: &Config) -> Result<()> {
+        if config.items().await?.0.is_empty() && config.history().await?.is_empty() {
+            let why = "configuration namespace does not exist, check its name";
+            return Err(Failure::new(format!("{why}; namespace={:?}", self.namespace)));
+        }
+        Ok(())
     }
 
     /// Prints how the namespace differs from `base`, and returns whether their items are equal.
@@ -112,6 +117,9 @@ impl DiffArgs {
         let store = context.store().await?;
         let local = content(Path::new(file))?.into_bytes();
         let (items, revision) = store.config(&self.namespace).items().await?;
+        if items.is_empty() {
+            self.check_exists(&store.config(&self.namespace)).await?;
+        }
         let stored = items.iter().find(|(known, _)| known == path).map(|(_, value)| &value[..]);
         let mut is_same = stored == Some(&local);
         // The file may have a mask or the secret itself in place of a ciphertext.

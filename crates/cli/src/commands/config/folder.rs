@@ -75,11 +75,24 @@ fn find_copy(items: &BTreeMap<String, String>) -> Option<(&str, &str)> {
         let suffix = path.rsplit_once('.').map_or("", |(_, suffix)| suffix);
         DOCUMENT_SUFFIXES.iter().any(|known| known.eq_ignore_ascii_case(suffix))
     };
-    items.keys().filter(|path| !is_document(path)).find_map(|path| {
+    items.keys().find_map(|path| {
+        if is_document(path) {
+            let (original, _) = items.get_key_value(&original_of(path)?)?;
+            return Some((&**path, &**original));
+        }
         let mut starts =
             path.match_indices(|letter: char| !letter.is_alphanumeric()).map(|(end, _)| &path[..end]);
         Some((&**path, starts.find(|start| is_document(start) && items.contains_key(*start))?))
     })
+}
+
+/// Returns `db.yaml` for the names that file managers and browsers give to its copy, such as `db copy.yaml`.
+fn original_of(path: &str) -> Option<String> {
+    let (stem, suffix) = path.rsplit_once('.')?;
+    let lowercase = stem.to_ascii_lowercase();
+    let mark = [" - copy", " copy", " ("].iter().find_map(|mark| lowercase.rfind(mark))?;
+    let stem = Some(&stem[..mark]).filter(|_| !stem[mark..].contains('/'))?;
+    Some(format!("{stem}.{suffix}"))
 }
 
 /// Makes a publication replace all items by those of a folder.
@@ -143,6 +156,9 @@ mod tests {
         for tail in [".1", ".save.1", ".20270105", ".bak2", "-old", ".txt", " (2)"] {
             assert!(is_copy(["a/db.yaml", &format!("a/db.yaml{tail}")]), "{tail}");
             assert!(!is_copy(["db.yaml", &format!("a/db.yaml{tail}")]), "{tail}");
+        }
+        for copy in ["db copy.yaml", "db copy 2.yaml", "db - Copy.yaml", "db (1).yaml", "db (copy).yaml"] {
+            assert!(is_copy(["db.yaml", copy]) && !is_copy(["other.yaml", copy]), "{copy}");
         }
         for names in [["app.env", "app.env.yaml"], ["a.json", "a.jsonc"], ["db", "db.host"]] {
             assert!(!is_copy(names), "{names:?}");
