@@ -7,7 +7,7 @@ use std::io::{self, Write as _};
 use std::process::ExitCode;
 
 use folkmoot_client::ErrorKind;
-use folkmoot_server::log::redact;
+use folkmoot_text::redact;
 
 use crate::conventions::conventions;
 

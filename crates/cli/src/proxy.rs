@@ -272,7 +272,7 @@ impl Route {
 
     /// Returns the URLs of the members to forward to.
     async fn members(&self, encryption: Encryption) -> Result<Vec<ServiceUrl>> {
-        log::check_addresses(&self.endpoints.join(",")).map_err(Failure::usage)?;
+        folkmoot_text::check_addresses(&self.endpoints.join(",")).map_err(Failure::usage)?;
         let endpoints = match &self.discovery_srv {
             Some(domain) => self.look_up(domain).await?,
             None => self.endpoints.clone(),

@@ -23,6 +23,7 @@ use folkmoot_core::mvcc::{RequestOp, TxnRequest};
 use folkmoot_core::node::Reply;
 use folkmoot_core::types::{KeyRange, MemberId};
 use folkmoot_proto::authpb::permission::Type as PermissionType;
+use folkmoot_text::{redact, redact_key};
 use parking_lot::Mutex;
 use serde_json::{Map, Value, json};
 use tonic::{Code, Status};
@@ -31,7 +32,7 @@ use super::audit_retention::keep_shares;
 use super::managed::tenant_of;
 use crate::config::LogRotation;
 use crate::limits::{Client, Shares, Tenant};
-use crate::log::{LogThrottle, RotatedFile, redact, redact_key, timestamp};
+use crate::log::{LogThrottle, RotatedFile, timestamp};
 
 /// Maximum total size of the lines queued for writing, in bytes. Further lines are dropped.
 const WAITING_BYTES_MAX: usize = 16 << 20;

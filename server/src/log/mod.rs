@@ -4,7 +4,6 @@
 //! tab-separated text. Each line goes to each output in a single write.
 
 mod file;
-mod redact;
 mod throttle;
 
 use std::fmt::{self, Write as _};
@@ -13,6 +12,7 @@ use std::io::{self, Write as _};
 use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use folkmoot_text::redact;
 use serde_json::{Map, Value};
 use time::UtcDateTime;
 use tracing::field::{Field, Visit};
@@ -23,8 +23,6 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 use crate::config::{Config, LogFormat, LogLevel, STREAM_OUTPUTS};
 
 pub use file::RotatedFile;
-pub(crate) use redact::redact_key;
-pub use redact::{check_addresses, redact};
 pub use throttle::LogThrottle;
 
 /// Installs the log output for this process, as set by `--log-level`, `--log-format`, `--log-outputs` and the rotation

@@ -9,7 +9,7 @@ use std::os::unix::ffi::OsStringExt as _;
 
 use clap::error::ErrorKind;
 use clap::{ArgMatches, Command, Parser};
-use folkmoot_server::log::check_addresses;
+use folkmoot_text::check_addresses;
 
 pub use self::sorted::{CommandLine, find_flag, is_help, split_flag, takes_next_word};
 use crate::conventions::conventions;

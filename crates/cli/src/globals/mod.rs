@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum as _};
-use folkmoot_server::log::check_addresses;
+use folkmoot_text::check_addresses;
 
 use self::etcdctl_flags::EtcdctlFlags;
 pub use self::selection::{Selection, named_context, overriding_variables};

@@ -38,7 +38,7 @@ pub enum Format {
 
 /// Prints a line to standard error.
 pub fn note(text: &str) {
-    let line = format!("{}\n", folkmoot_server::log::redact(text));
+    let line = format!("{}\n", folkmoot_text::redact(text));
     stderr::write(for_terminal(line.as_bytes()).as_bytes());
 }
 

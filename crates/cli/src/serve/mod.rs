@@ -279,7 +279,7 @@ fn print_greeting(url: &str, config: &Config, of_companion: &str) {
     };
     let text = greeting(url, config, &client) + of_companion + "Ctrl-C stops the server; its data stays.\n\n";
     // The server keeps running if standard error is closed.
-    let _ = io::stderr().write_all(log::redact(&text).as_bytes());
+    let _ = io::stderr().write_all(folkmoot_text::redact(&text).as_bytes());
 }
 
 /// Locks all current and future pages of this process in RAM as they are touched.

@@ -126,7 +126,7 @@ fn apply(values: Vec<SettingValue>) -> Result<ResolvedConfig, String> {
     for given in SETTINGS.iter().filter_map(|setting| chosen.get(setting.flag)) {
         let SettingValue { source, setting, value } = given;
         if setting.value.ends_with("URL,...") || setting.value == "HOST:PORT,..." {
-            folkmoot_server::log::check_addresses(value)
+            folkmoot_text::check_addresses(value)
                 .map_err(|reason| format!("invalid value for {source}: {reason}"))?;
         }
         without_unit(setting.value, value)

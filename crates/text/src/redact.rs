@@ -1,4 +1,4 @@
-//! Masks the credentials in a text that is about to be logged or reported.
+//! Masks the credentials in a text that is about to be logged, reported or stored.
 //!
 //! Code never formats a value that it knows to be a secret. This module is for credentials that arrive in another
 //! field, such as a name or a URL, and recognizes them by their form.
@@ -9,11 +9,15 @@ use std::sync::LazyLock;
 use regex::Regex;
 
 /// Each pattern is a credential, between the optional groups `before` and `after`.
-const FORMS: [&str; 7] = [
+const FORMS: [&str; 9] = [
     // The user and password of a URL. People forget to escape a password, so it reaches to the last `@`.
     r"(?<before>://)(?:[^ \n/:]*:[^ \n]*|[^ \n/:]+)(?<after>@)",
     // A query parameter.
     r#"(?<before>[?&][[:word:]-]*(?i-u:password|secret|token|key|signature|sig)=)[^ \n&"']+"#,
+    // A password in a connection string, as of libpq, JDBC and ODBC.
+    r#"(?<before>(?:^|[ \n;"'(])(?i-u:password|pwd)=)(?:'[^'\n]*'|[^ \n;"']+)"#,
+    // The address of Go's driver for MySQL.
+    r"(?<before>[[:alnum:]]:)[^ \n/][^ \n]*(?<after>@(?:tcp|unix)\()",
     // An API token, whose name is not secret.
     r"(?<before>folkmoot_[[:alnum:].-]+_)[[:alnum:]]{20,}",
     // A JWT, whose header begins with `{"`.
@@ -26,20 +30,22 @@ const FORMS: [&str; 7] = [
     r"(?<before>[[:alnum:]]:)[^ \n/][^ \n]*(?<after>@(?:[[:word:].-]+|\[[[:xdigit:]:]+\]):[0-9])",
 ];
 
+/// Each form has one of these. Most commands thus never compile the patterns.
+const MARKS: [&str; 10] = ["@", "?", "&", "word=", "WORD=", "wd=", "WD=", "folkmoot_", "eyJ", "KEY-"];
+
 static PATTERNS: LazyLock<[Regex; FORMS.len()]> =
     LazyLock::new(|| FORMS.map(|form| Regex::new(form).expect("the pattern is valid")));
 
-/// Returns `text` with `***` in place of URL credentials, API tokens, JWTs and private keys.
+/// Returns `text` with `***` in place of the credentials in URLs and connection strings, API tokens, JWTs and private keys.
 pub fn redact(text: &str) -> Cow<'_, str> {
-    // Each form has one of these. Most commands thus never compile the patterns.
-    if !["@", "?", "&", "folkmoot_", "eyJ", "KEY-"].iter().any(|part| text.contains(part)) {
+    if !MARKS.iter().any(|mark| text.contains(mark)) {
         return text.into();
     }
     mask(text, PATTERNS.as_slice())
 }
 
 /// Like [`redact`], but keeps `a:b@host:1`, which is an ordinary name for a key.
-pub(crate) fn redact_key(key: &str) -> Cow<'_, str> {
+pub fn redact_key(key: &str) -> Cow<'_, str> {
     let [unmistakable @ .., _without_scheme] = &*PATTERNS;
     mask(key, unmistakable)
 }
@@ -105,6 +111,10 @@ mod tests {
                 format!("https://{secret}@host"),
                 format!("kim:{secret}@[::1]:9"),
                 format!("/path?a=b&access_Token={secret}"),
+                format!(" host=db password={secret}"),
+                format!(" password='{secret} {secret}'"),
+                format!("jdbc:sqlserver://db;PWD={secret}"),
+                format!("kim:{secret}@tcp(db:3306)/shop"),
                 format!("folkmoot_ci_{secret}"),
                 format!("eyJhbGciOiJ9.{secret}.{secret}"),
                 format!("AGE-SECRET-KEY-1{secret}"),
