@@ -14,6 +14,7 @@ use crate::clock::ClockCheck;
 use crate::environment;
 use crate::error::{Error, ErrorKind, Result};
 use crate::identity::Process;
+use crate::isolation::Isolation;
 use crate::lease_keeper::Keeper;
 use crate::lease_keeper::spares::Spares;
 use crate::namespace::Namespace;
@@ -42,6 +43,7 @@ pub(crate) struct ProcessState {
     pub clock_check: Mutex<Option<ClockCheck>>,
     /// See [`Client::witness_time`].
     pub witnessed_ms: Mutex<i64>,
+    pub isolation: Isolation,
 }
 
 impl ProcessState {
@@ -55,6 +57,7 @@ impl ProcessState {
             catalogued: Mutex::default(),
             clock_check: Mutex::default(),
             witnessed_ms: Mutex::default(),
+            isolation: Isolation::default(),
         }))
     }
 }

@@ -64,11 +64,12 @@ impl Resource {
         each!(self, inner => inner.check())
     }
 
-    /// Returns whether the resource was still held.
-    async fn release(self) -> sdk::Result<bool> {
+    /// Returns whether the resource was still held. After the work of a loop, a release means that it was stopped.
+    async fn release(self, has_work_ended: bool) -> sdk::Result<bool> {
         match self {
             Self::Lock(guard) => guard.unlock().await,
             Self::Leadership(leadership) => leadership.resign().await,
+            Self::Claim(claim) if has_work_ended => claim.interrupt().await,
             Self::Claim(claim) => claim.release().await,
         }
     }
@@ -208,6 +209,7 @@ struct State {
     leader_run: Option<sdk::LeaderRun>,
     /// See [`Held::work_ended`].
     working: Lock<Option<watch::Receiver<()>>>,
+    has_work_ended: AtomicBool,
     kind: Kind,
     status: watch::Sender<Status>,
     is_handed_over: AtomicBool,
@@ -275,6 +277,7 @@ impl Held {
             token: resource.peek_token(),
             info: claim.map(|claim| claim.info().clone()),
             working: Lock::new(claim.and_then(|claim| claim.working())),
+            has_work_ended: AtomicBool::new(false),
             leader_run,
             kind: resource.kind(),
             resource: RwLock::new(Some(resource)),
@@ -390,6 +393,7 @@ impl Held {
     /// work itself may end its claim earlier, for example by an acknowledgement.
     pub fn work_ended(&self) {
         if let Ok(state) = self.0.get() {
+            state.has_work_ended.store(true, Ordering::Relaxed);
             state.working.lock().take();
         }
     }
@@ -432,7 +436,9 @@ impl Held {
 
             // The work may have released a tick or partition itself. Only an acknowledgement must not fail silently.
             match state.kind {
-                Kind::Claim(ClaimKind::Message) => Err(state.error("already acknowledged or released")),
+                Kind::Claim(ClaimKind::Message) => {
+                    Err(state.error("already acknowledged, rejected or released"))
+                }
                 _ => Ok(None),
             }
         });
@@ -441,6 +447,19 @@ impl Held {
             let Some(finish) = started.await? else { return Ok(()) };
             Ok(finish.await?)
         }
+    }
+
+    /// Makes a message a dead letter, with `reason` as its error.
+    ///
+    /// # Cancel safety
+    /// As for [`Held::release`].
+    pub fn reject(&self, reason: String) -> impl Future<Output = Result<(), BridgeError>> + Send + use<> {
+        if let Ok(state) = self.0.get()
+            && let Ok(Some(Resource::Claim(claim))) = state.resource.try_read().as_deref()
+        {
+            claim.reject(reason);
+        }
+        self.finish(None)
     }
 
     /// Ends a scope: releases, unless the holder has done so. Fails after a loss, because the work in the scope may
@@ -466,6 +485,7 @@ impl Held {
             state.was_lost.fetch_or(is_lost, Ordering::Relaxed);
             previous_status
         });
+        let has_work_ended = self.0.get().is_ok_and(|state| state.has_work_ended.load(Ordering::Relaxed));
 
         let state = self.0.clone();
         detached(async move {
@@ -475,7 +495,7 @@ impl Held {
             let resource = state.get()?.resource.write().await.take();
             let Some(resource) = resource else { return Ok(Found::AlreadyReleased) };
 
-            let was_held = resource.release().await;
+            let was_held = resource.release(has_work_ended).await;
             let was_lost = match &was_held {
                 Ok(was_held) => !was_held,
                 Err(error) => error.kind() == ErrorKind::SessionLost,

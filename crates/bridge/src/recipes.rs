@@ -129,8 +129,8 @@ impl Client {
         ffi_future(async { Ok(self.sdk()?.enter_barrier(&name, count, options).await?.into()) }).await
     }
 
-    /// Appends a message to a queue.
-    pub async fn enqueue(&self, name: String, value: Bytes) -> Result<(), BridgeError> {
+    /// Appends a message to a queue, and returns its id.
+    pub async fn enqueue(&self, name: String, value: Bytes) -> Result<String, BridgeError> {
         ffi_future(async { Ok(self.sdk()?.enqueue(&name, value).await?) }).await
     }
 

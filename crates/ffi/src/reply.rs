@@ -73,7 +73,7 @@ replies! {
         Alarms: Vec<bridge::Alarm>,
         Hashed: bridge::HashKv,
         Permissions: Vec<bridge::Permission>,
-        Schema: String,
+        Text: String,
         Released: bridge::Release,
         Releases: Vec<bridge::Release>,
         ItemChanges: Vec<bridge::ItemChange>,

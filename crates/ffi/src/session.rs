@@ -145,6 +145,11 @@ impl NativeHeld {
         start(call, Task::Own, Box::pin(async { Ok(done.await?.into()) }));
     }
 
+    pub fn reject(&self, call: i64, reason: String) {
+        let done = self.0.reject(reason);
+        start(call, Task::Detached, Box::pin(async { Ok(done.await?.into()) }));
+    }
+
     /// Ends a scope.
     pub fn leave(&self, call: i64) {
         let done = self.0.leave();

@@ -10,10 +10,11 @@ use super::acquire::in_time;
 use super::barrier;
 use super::fence::{FencedTxn, FencingToken};
 use super::job::Run;
-use super::message_queue::Delivery;
+use super::message_queue::{Delivery, Rejection};
 use super::wait_queue::HeldLock;
 use super::waiter::Waiter;
 use crate::error::{Error, ErrorKind, Result};
+use crate::redaction::redact;
 use crate::runtime;
 use crate::session::Session;
 use crate::trace::{self, TraceParent};
@@ -34,6 +35,8 @@ pub struct ClaimInfo {
     pub index: u32,
     /// Number of this attempt at a tick or message, from 1.
     pub attempt: u32,
+    /// Id of a message.
+    pub id: String,
     /// Content of a message.
     pub value: Bytes,
 }
@@ -134,13 +137,14 @@ impl Claim {
         FencedTxn::new(self.held.waiter(), ErrorKind::NotHeld)
     }
 
-    /// Fails if the session is over, the partition must move, or the run has reached its time limit. Sends no request.
+    /// Fails if the session is over, the partition must move, or the work has reached its time limit. Sends no request.
     pub fn check(&self) -> Result<()> {
         self.session().check()?;
         match &self.kind {
             // The channel closes when the partition must move, and `has_changed` then fails.
             Kind::Partition(assigned) if assigned.has_changed().is_err() => Err(moved(self.info.index)),
-            Kind::Tick(run) => run.check(),
+            Kind::Tick(run) => run.supervisor.check(),
+            Kind::Message(delivery) => delivery.supervisor.check(),
             _ => Ok(()),
         }
     }
@@ -162,8 +166,10 @@ impl Claim {
                 let must_move = async move { assigned.changed().map(|_| moved(index)).await };
                 first_of(async move { waiter.session.lost().await }, must_move).boxed()
             }
-            Kind::Tick(run) => first_of(run.time_is_up(), async move { waiter.lost().await }).boxed(),
-            _ => async move { waiter.lost().await }.boxed(),
+            Kind::Tick(Run { supervisor, .. }) | Kind::Message(Delivery { supervisor, .. }) => {
+                first_of(supervisor.time_is_up(), async move { waiter.lost().await }).boxed()
+            }
+            Kind::Participant { .. } => async move { waiter.lost().await }.boxed(),
         }
     }
 
@@ -178,9 +184,31 @@ impl Claim {
         trace::with_parent(self.trace_parent(), Box::pin(self.give_up())).await
     }
 
+    /// Releases the claim because its loop has stopped the work. Unlike a release, that costs a message no attempt.
+    pub async fn interrupt(self) -> Result<bool> {
+        match self.kind {
+            Kind::Message(_) => self.held.release().await,
+            _ => self.release().await,
+        }
+    }
+
+    /// Makes [`Claim::finish`] move a message to the dead letters. Has no effect on other claims.
+    pub fn reject(&self, reason: String) {
+        if let Some(rejection) = self.rejection() {
+            let _ = rejection.set(reason);
+        }
+    }
+
+    pub(super) fn rejection(&self) -> Option<Rejection> {
+        match &self.kind {
+            Kind::Message(delivery) => Some(delivery.rejection.clone()),
+            _ => None,
+        }
+    }
+
     async fn give_up(self) -> Result<bool> {
         if let Kind::Message(delivery) = self.kind {
-            return delivery.give_back(self.held, None).await;
+            return delivery.release(self.held).await;
         }
 
         let was_held = self.held.release().await;
@@ -233,10 +261,7 @@ impl Claim {
                 let released = self.release().await;
                 tracing::debug!(?released, "partition released");
             }
-            Kind::Message(delivery) if error.is_some() => {
-                delivery.give_back(self.held, error).await?;
-            }
-            Kind::Message(delivery) => delivery.acknowledge(self.held).await?,
+            Kind::Message(delivery) => delivery.end(self.held, error).await?,
             Kind::Participant { opened, cleanup, timeout } => {
                 let waiter = self.held.into_waiter();
                 let leaving = barrier::leave(&waiter, opened);
@@ -252,15 +277,23 @@ impl Claim {
         Ok(())
     }
 
-    /// Runs `work`, and finishes with its result. A loss drops `work`.
-    pub(super) async fn run<E: std::fmt::Display>(self, work: impl Future<Output = Result<(), E>>) {
-        let error = tokio::select! {
+    /// Runs `work`, and finishes with its result. A loss drops `work`, and so does the closing of `allowed`.
+    pub(super) async fn run<E: std::fmt::Display>(
+        self,
+        work: impl Future<Output = Result<(), E>>,
+        mut allowed: watch::Receiver<()>,
+    ) {
+        let ended = tokio::select! {
             biased;
-            why = self.lost() => Some(why.to_string()),
-            done = work => done.err().map(|error| error.to_string()),
+            why = self.lost() => Some(Err(why.to_string())),
+            _ = allowed.changed() => None,
+            done = work => Some(done.map_err(|error| error.to_string())),
         };
         // The claim ends with its session at the latest, and the loop goes on.
-        let _ = self.finish(error).await;
+        let _ = match ended {
+            Some(result) => self.finish(result.err()).await,
+            None => self.interrupt().await.map(drop),
+        };
     }
 }
 
@@ -273,9 +306,9 @@ async fn first_of(preferred: impl Future<Output = Error>, other: impl Future<Out
     }
 }
 
-/// Cuts the error of a work to the length that the store keeps.
-pub(super) fn shortened(error: &str) -> String {
-    error.chars().take(ERROR_CHARS_MAX).collect()
+/// Returns the error of a work as the store keeps it: without secrets, and cut to length.
+pub(super) fn for_store(error: &str) -> String {
+    redact(error).chars().take(ERROR_CHARS_MAX).collect()
 }
 
 fn moved(index: u32) -> Error {

@@ -19,14 +19,13 @@ use super::acquire::log_end;
 use super::claim::Claim;
 use super::keys::{check_name, check_stored_name};
 use super::membership::Membership;
-use super::message_queue::ReceiveOptions;
+use super::message_queue::{Consumer, ReceiveOptions};
 use crate::client::Client;
 use crate::error::Result;
-use crate::outage::Acceptance;
 use crate::runtime;
 use crate::trace;
 
-/// Longest time for which a stop waits for the outcome of a claim.
+/// Longest time for which a stop waits for the outcome of a claim or a release.
 const IN_FLIGHT_WAIT: Duration = Duration::from_secs(2);
 
 /// The work that runs in this process, by the index of its claim. Ticks and messages have the index 0.
@@ -59,7 +58,7 @@ impl Working {
 #[derive(Debug)]
 pub(super) enum Source {
     Group(Box<Membership>),
-    Queue(ReceiveOptions, Acceptance),
+    Queue(ReceiveOptions, Consumer),
 }
 
 /// The ticks of a job, the partitions of a member or the messages of a consumer, for language bindings.
@@ -99,9 +98,9 @@ impl Claims {
             Source::Group(membership) => {
                 trace::detach(Box::pin(membership.claim(client, name, working))).await
             }
-            Source::Queue(options, acceptance) => {
+            Source::Queue(options, consumer) => {
                 working.all_ended().await;
-                trace::detach(Box::pin(client.next_message(name, *options, Some(&*acceptance)))).await
+                trace::detach(Box::pin(client.next_message(name, *options, Some(&*consumer)))).await
             }
         };
 
@@ -150,8 +149,10 @@ impl Claims {
 
     /// Leaves the job or group, which ends all claims at once. If the store is unreachable, they end after the TTL.
     pub async fn leave(&mut self) {
-        if let Source::Group(membership) = &mut self.source {
-            membership.leave().await;
+        match &mut self.source {
+            Source::Group(membership) => membership.leave().await,
+            // A message that is claimed during the stop must be given back before the process exits.
+            Source::Queue(_, consumer) => briefly(&self.client, consumer.claims_in_flight.closed()).await,
         }
     }
 
@@ -163,6 +164,7 @@ impl Claims {
     ) -> Result<T> {
         let mut stop = pin!(stop);
         let mut running = FuturesUnordered::new();
+        let allowance = watch::Sender::new(());
         let stopped = loop {
             let claim = tokio::select! {
                 biased;
@@ -171,12 +173,12 @@ impl Claims {
                 claim = self.claim() => claim?,
             };
             let work = work(&claim);
-            running.push(claim.run(work));
+            running.push(claim.run(work, allowance.subscribe()));
         };
 
         if let Some(claim) = self.claim_in_flight().await {
             let work = work(&claim);
-            running.push(claim.run(work));
+            running.push(claim.run(work, allowance.subscribe()));
         }
         tokio::select! {
             biased;
@@ -184,9 +186,18 @@ impl Claims {
             () = self.drain() => {}
         }
         // Cancels the work that has not ended within the grace.
-        drop(running);
+        drop(allowance);
+        briefly(&self.client, running.count()).await;
         self.leave().await;
         Ok(stopped)
+    }
+}
+
+/// Waits for the store during a stop. If it doesn't answer, the claims end with their leases.
+async fn briefly(client: &Client, request: impl Future) {
+    if let Ok(connections) = client.connections() {
+        let in_time = async { tokio::time::timeout(IN_FLIGHT_WAIT, request).await };
+        let _ = runtime::within(&connections.handle, in_time).await;
     }
 }
 

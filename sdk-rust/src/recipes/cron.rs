@@ -205,3 +205,14 @@ pub(super) fn parse(text: &str) -> Result<Cron, String> {
     let parsed = parser.dom_and_dow(needs_both_days).build().parse(&translated);
     parsed.map_err(|error| format!("cron expression is not supported ({error})"))
 }
+
+/// Returns whether a valid expression in upper case fires in each hour of the day.
+pub(super) fn has_every_hour(text: &str) -> bool {
+    const HOURS_PER_DAY: usize = 24;
+    match text.split(' ').collect::<Vec<_>>()[..] {
+        [.., hour, _day, _month, _weekday] => {
+            Dialect::Spring.values(Field::Hour, hour).is_ok_and(|hours| hours.len() == HOURS_PER_DAY)
+        }
+        _ => text == "@HOURLY",
+    }
+}

@@ -162,3 +162,29 @@ fn the_vectors_of_partitions_are_current() {
     });
     check("partitions.json", cases);
 }
+
+#[test]
+fn the_vectors_of_redaction_are_current() {
+    let loaded = ["first-vector", "vector-second", "a \"quoted\" vector", "ab"];
+    crate::redaction::remember(loaded);
+    let credentials = [
+        "postgres://app:hunter2@db/shop",
+        "redis://:hunter2@cache:6379",
+        "https://example.com/@kim?a=b&api_Key=hunter2&c=d",
+        "host=db password='hunter 2' user=app",
+        "jdbc:sqlserver://db;PWD=hunter2;user=app",
+        "app:hunter2@tcp(db:3306)/shop",
+        "app:hunter2@[::1]:5432",
+        "folkmoot_ci_hunter2hunter2hunter2hunter2",
+        "eyJhbGciOiJ9.hunter2.hunter2",
+        "AGE-SECRET-KEY-1HUNTER2",
+        "-----BEGIN EC PRIVATE KEY-----\nhunter2hunter2hunter2\n-----END",
+        "first-vector-second é about a \"quoted\" vector",
+        "sso:kim@example.com at http://a:1",
+    ];
+    let texts =
+        credentials.iter().flat_map(|text| [format!("cannot use {text}, giving up"), format!("{text:?}")]);
+    let case =
+        |text: String| json!({ "loaded": loaded, "stored": crate::redaction::redact(&text), "text": text });
+    check("redaction.json", texts.map(case));
+}

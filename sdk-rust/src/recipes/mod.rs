@@ -27,12 +27,14 @@ pub mod mutex;
 pub(crate) mod orphan_cleanup;
 pub mod registry;
 pub(crate) mod retry;
+pub(crate) mod retry_delay;
 pub(crate) mod schedule;
 pub(crate) mod shards;
 pub(crate) mod shared_lock;
 #[doc(hidden)]
 pub mod state;
 pub(crate) mod stm;
+pub(crate) mod time_limit;
 pub(crate) mod view;
 pub(crate) mod wait_queue;
 pub(crate) mod waiter;

@@ -3,7 +3,7 @@
 use std::fmt;
 
 use croner::Cron;
-use jiff::tz::TimeZone;
+use jiff::tz::{Offset, TimeZone, TimeZoneDatabase};
 use jiff::{Span, SpanRelativeTo, Timestamp, ZonedDateTime};
 
 use super::cron;
@@ -11,6 +11,9 @@ use crate::error::{Error, Result};
 
 const INTERVAL_MIN_MS: i64 = 10;
 const MS_PER_SECOND: i64 = 1000;
+const SECONDS_PER_HOUR: i32 = 3600;
+/// No two clocks on earth differ by more.
+const SHIFT_SECONDS_MAX: i32 = 26 * SECONDS_PER_HOUR;
 /// The ticks of a cron expression are counted one by one, while a claim waits.
 const CRON_TICKS_COUNTED_MAX: usize = 1000;
 
@@ -43,6 +46,15 @@ impl Schedule {
         Ok(schedule)
     }
 
+    /// Parses a schedule as replicas store it.
+    pub fn parse_stored(stored: &str, now: i64) -> Result<Self> {
+        // A cron expression ends with its time zone, and an interval has no space.
+        match stored.rsplit_once(' ') {
+            Some((cron, zone)) => Self::parse(cron, Some(zone).filter(|zone| *zone != "UTC"), now),
+            None => Self::parse(stored, None, now),
+        }
+    }
+
     /// Returns the first tick after `time`.
     pub fn after(&self, time: i64) -> Option<i64> {
         match self {
@@ -66,6 +78,38 @@ impl Schedule {
             }
         };
         u32::try_from(count.max(0)).unwrap_or(u32::MAX)
+    }
+
+    /// Returns the seconds by which the local clock is ahead of UTC at `time`; `None` if the schedule is in UTC.
+    pub fn offset_at(&self, time: i64) -> Option<i32> {
+        match self {
+            Self::Cron { zone, .. } if zone.iana_name() != Some("UTC") => {
+                Some(second(time, zone)?.offset().seconds())
+            }
+            _ => None,
+        }
+    }
+
+    /// Returns the time up to which the ticks are done after a replica has run `tick`, at which it took the zone's
+    /// offset for `their_offset`. If its rules for the zone differ, that local time may still lie ahead (J-6).
+    pub fn done_after(&self, tick: i64, their_offset: i32) -> i64 {
+        let Self::Cron { text, .. } = self else { return tick };
+        let own_offset = self.offset_at(tick).unwrap_or(their_offset);
+        let shift = their_offset.saturating_sub(own_offset).clamp(0, SHIFT_SECONDS_MAX);
+
+        let has_same_ticks = shift % SECONDS_PER_HOUR == 0 && cron::has_every_hour(text);
+        if has_same_ticks { tick } else { tick.saturating_add(i64::from(shift) * MS_PER_SECOND) }
+    }
+
+    /// Returns the schedule as a replica sees it that took the zone's offset at `time` for `their_offset`.
+    pub fn seen_with(mut self, time: i64, their_offset: i32) -> Self {
+        if self.offset_at(time).is_some_and(|own_offset| own_offset != their_offset)
+            && let Self::Cron { zone, .. } = &mut self
+            && let Ok(offset) = Offset::from_seconds(their_offset)
+        {
+            *zone = TimeZone::fixed(offset);
+        }
+        self
     }
 
     /// Returns the last tick at or before `time`.
@@ -98,8 +142,11 @@ pub fn ticks_after(
 /// Returns the time zone with this name; UTC by default.
 fn zone_named(name: Option<&str>) -> Result<TimeZone> {
     let Some(name) = name else { return Ok(TimeZone::UTC) };
-    let why = "unknown time zone, use a name such as Europe/Berlin, and check that tzdata is installed";
-    TimeZone::get(name).map_err(|_| Error::invalid(format!("{why} time_zone={name:?}")))
+    // The system's database gets updates, but may be missing, or lack the older names.
+    let zone = TimeZone::get(name).or_else(|_| TimeZoneDatabase::bundled().get(name));
+    zone.map_err(|_| {
+        Error::invalid(format!("unknown time zone, use a name such as Europe/Berlin time_zone={name:?}"))
+    })
 }
 
 /// Returns the length of the interval `span`, which was parsed from `text`. The error says why it is no interval.

@@ -20,7 +20,7 @@ use super::waiter::{Position, Waiter, WhenTaken, position};
 use crate::backoff::Backoff;
 use crate::error::{Error, ErrorKind, Result};
 use crate::holdings::Holding;
-use crate::kv::{Compare, Delete, Get, GetResponse, KeyValue, Put, Txn, TxnResponse};
+use crate::kv::{Compare, Delete, Get, GetResponse, KeyValue, Op, Put, Txn, TxnResponse};
 use crate::outage::RetryLog;
 use crate::session::Session;
 use crate::trace;
@@ -103,7 +103,7 @@ pub(crate) struct HeldLock {
     /// Names the resource in the log if its session is lost.
     holding: Option<Holding>,
     /// See [`HeldLock::put_before_release`].
-    last_put: Option<Box<Put>>,
+    last_put: Option<Box<Op>>,
 }
 
 impl HeldLock {
@@ -117,8 +117,8 @@ impl HeldLock {
     }
 
     /// Sets a put that precedes a drop, or a release without a result. Its absence shows that the holder has crashed.
-    pub fn put_before_release(&mut self, put: Put) {
-        self.last_put = Some(Box::new(put));
+    pub fn put_before_release(&mut self, put: impl Into<Op>) {
+        self.last_put = Some(Box::new(put.into()));
     }
 
     /// Sets the noun with which a loss of the session names this resource.
@@ -239,7 +239,7 @@ impl Drop for HeldLock {
 }
 
 /// Deletes the key, opens the gate, and ends a private session. Returns whether the key still existed.
-async fn leave(waiter: Waiter, gate: Option<Gate>, last_put: Option<Box<Put>>) -> Result<bool> {
+async fn leave(waiter: Waiter, gate: Option<Gate>, last_put: Option<Box<Op>>) -> Result<bool> {
     if let Some(put) = last_put {
         // In a transaction of its own, because a full store rejects a put and accepts the deletion.
         let txn = Txn::new().when(waiter.fence()).and_then(*put);

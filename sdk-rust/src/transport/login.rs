@@ -141,6 +141,7 @@ impl Connections {
                 text => {
                     let message =
                         pb::AuthenticateRequest { name: name.clone(), password: text.map_err(classified)? };
+                    crate::redaction::remember([&*message.password]);
 
                     // A slow source of the password must not use up the time of the members.
                     let until = if password.is_slow() {

@@ -3,6 +3,7 @@
 #![allow(clippy::print_stderr)]
 
 mod clocks;
+mod consumers;
 mod leaders;
 #[cfg(feature = "opentelemetry")]
 mod metrics;

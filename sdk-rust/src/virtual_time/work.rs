@@ -62,6 +62,56 @@ fn j_3_a_tick_that_falls_into_a_pause_of_the_store_runs_afterwards() {
 }
 
 #[test]
+fn j_3_no_tick_is_lost_before_the_first_run_or_to_a_change_of_the_schedule() {
+    // The schedule and the zone of each replica, and the seconds at which it starts and stops.
+    let berlin = ("*/10 * * * * *", Some("Europe/Berlin"));
+    for replicas in [
+        [(("10s", None), 1, 4), (("10s", None), 23, 35)],
+        [(("*/10 * * * * *", None), 1, 14), (("0/10 * * * * *", None), 23, 35)],
+        [(berlin, 1, 14), (("*/10 * * * * *", Some("Europe/Paris")), 23, 35)],
+        [(("1h", None), 1, 25), (berlin, 5, 35)],
+    ] {
+        run(REQUEST_TIMEOUT, async |client| {
+            let start_ms = crate::clock::now_ms();
+            let ticks = RefCell::new(Vec::new());
+            let work = async |tick: Tick| -> Outcome {
+                ticks.borrow_mut().push((tick.time_ms - start_ms) / 1000);
+                Ok(())
+            };
+            let replica = async |((schedule, zone), start, stop): ((&str, Option<&str>), u32, u32)| {
+                sleep(start * SECOND).await;
+                let time_zone = zone.map(str::to_owned);
+                let options = JobOptions { time_zone, missed: MissedTicks::All, ..JobOptions::default() };
+                client
+                    .every_until("j", schedule, options, sleep((stop - start) * SECOND), &work)
+                    .await
+                    .unwrap();
+            };
+
+            futures_util::future::join_all(replicas.map(&replica)).await;
+            assert_eq!(ticks.take(), [10, 20, 30], "{replicas:?}");
+        });
+    }
+}
+
+#[test]
+fn j_4_a_failed_tick_has_its_retries_with_a_growing_delay() {
+    for (failures, starts) in [(1, &[100, 105][..]), (9, &[100, 105, 115, 135])] {
+        run(REQUEST_TIMEOUT, async |client| {
+            let start = Instant::now();
+            let started = RefCell::new(Vec::new());
+            let work = async |tick: Tick| -> Outcome {
+                started.borrow_mut().push(start.elapsed().as_secs());
+                if tick.attempt <= failures { Err("no database".into()) } else { Ok(()) }
+            };
+            let options = JobOptions { retries: 3, retry_delay: Some(5 * SECOND), ..JobOptions::default() };
+            client.every_until("j", "100s", options, sleep(199 * SECOND), &work).await.unwrap();
+            assert_eq!(started.take(), starts);
+        });
+    }
+}
+
+#[test]
 fn j_4_a_failed_tick_is_repeated_only_after_an_outage_and_not_for_ever() {
     for (repeat, outages, attempts) in [(true, 0, 1), (true, 2, 3), (true, u32::MAX, 8), (false, 2, 1)] {
         run(REQUEST_TIMEOUT, async |client| {

@@ -76,18 +76,21 @@ def store_configuration(member: Member) -> None:
 
 
 def store_recipes(member: Member) -> None:
-    """Leaves an instance, a lock and a paused job behind, and the cache of an agent."""
+    """Leaves an instance, a lock, a paused job, a new one and a message behind, and the cache of an agent."""
     site = member.site
     client = [site.folkmoot, "--endpoints", member.endpoint]
     log = site.folder / "recipes.log"
     ttl = f"--ttl={TTL_SECONDS}"
     site.spawn(*client, "registry", "register", "api", "192.0.2.1:80", "--id=a", "--attr=k=v", ttl, log=log)
     site.spawn(*client, "lock", ttl, "locks/import", log=log)
-    job = site.spawn(*client, "every", "jobs/report", "1s", "true", log=log)
+    job = site.spawn(*client, "every", "jobs/report", "--time-zone=Asia/Tokyo", "* * * * * *", "true", log=log)
+    site.spawn(*client, "every", ttl, "jobs/new", "440000h", "true", log=log)
+    member.run("queue", "enqueue", "queues/mail", "welcome")
     site.spawn(*client, *agent_command(site.address()), log=log)
 
     until(lambda: member.run("get", "locks/import/", "--prefix"))
     until(lambda: "succeeded" in member.run("job", "list", "-w=json"))
+    until(lambda: member.run("get", "jobs/new/created"))
     member.run("job", "pause", "jobs/report")
     job.terminate()
     job.wait()

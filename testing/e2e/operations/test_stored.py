@@ -7,6 +7,7 @@ import shlex
 import tarfile
 import time
 import urllib.request
+from datetime import datetime
 from pathlib import Path
 
 import pytest
@@ -80,6 +81,13 @@ def test_a_data_directory_opens_after_a_kill_and_its_recipes_go_on(site, sample)
     assert "192.0.2.1" in member.run("registry", "list", "api")
     assert "locks/import" in member.run("locks", "locks/import")
     assert "succeeded" in member.run("job", "runs", "jobs/report")
+
+    last_ms = json.loads(member.run("job", "runs", "jobs/report", "-w=json"))[0]["tick_ms"]
+    member.run("job", "resume", "jobs/report")
+    job = ["every", "jobs/report", "1s", "--missed=all", "--", "sh", "-c", "echo $FOLKMOOT_TICK >> ticks; sleep 600"]
+    site.spawn(FOLKMOOT, "--endpoints", member.endpoint, *job, log=site.folder / "job.log")
+    first_tick = until(lambda: (site.folder / "ticks").read_text().strip())
+    assert datetime.fromisoformat(first_tick).timestamp() == last_ms / 1000 + 1
 
 
 @pytest.mark.parametrize("sample", SAMPLES, ids=lambda path: path.name)

@@ -2,6 +2,7 @@
 
 import json
 import signal
+import sys
 from datetime import datetime, timedelta
 from pathlib import Path
 
@@ -213,6 +214,28 @@ def test_j_13_an_operator_runs_a_paused_job(site, member):
     assert "still has replicas" in member.run("job", "delete", "report", fails=True)
 
 
+def test_j_13_an_operator_runs_past_ticks_again(site, member):
+    start(member, "every report @yearly --time-zone=Asia/Tokyo --retries=1 --retry-delay=0", f"{RECORD}; false")
+    until(lambda: "idle" in member.run("job", "list"))
+    error = member.run("job", "run", "report", "--tick=2021-01-01T00:00Z", fails=True)
+    assert "previous=2020-12-31T15:00:00Z" in error
+    assert "between 1970 and now" in member.run("job", "run", "report", "--tick=2999-12-31T15:00Z", fails=True)
+
+    ticks = ["2019-12-31T15:00:00Z", "2020-12-31T15:00:00Z"]
+    for tick in ticks:
+        member.run("job", "run", "report", "--tick", tick)
+    assert [run[:2] for run in runs(site, 4)] == [[tick, attempt] for tick in ticks for attempt in "12"]
+
+
+def test_j_6_a_time_zone_needs_no_file(site):
+    # A database that has only one zone, whatever this machine has.
+    (site.folder / "zones").mkdir()
+    (site.folder / "zones/Other").write_bytes(b"TZif")
+    site.env["TZDIR"] = str(site.folder / "zones")
+    ticks = site.run("job", "next", "@daily", "--time-zone=Europe/Berlin", "--after=2024-07-01T00:00Z", "--limit=1")
+    assert ticks == "2024-07-01T22:00:00Z\n"
+
+
 def test_e_8_a_command_leads_again_after_a_loss_and_after_a_full_store(site, member):
     put = f"{FOLKMOOT} --endpoints {member.endpoint} put cursor 1 >/dev/null"
     start(member, "elect e host-a", f"echo $FOLKMOOT_LEADER_KEY >> runs; while {put}; do sleep 0.1; done; exit 1")
@@ -263,6 +286,84 @@ def test_q_5_an_operator_reads_retries_and_deletes_dead_letters(member):
         with client.receive("mail") as message:
             assert (message.value, message.attempt) == (b"second", 1)
         held.ack()
+
+
+def test_q_5_an_operator_fills_purges_and_deletes_a_queue(member):
+    for command in "purge", "delete":
+        assert "not found" in member.run("queue", command, "mail", fails=True)
+    ids = [member.run("queue", "enqueue", "mail", value).strip() for value in ("first", "second", "third")]
+    with folkmoot.sync.Client(member.endpoint) as client, client.receive("mail") as message:
+        assert (message.id, message.value) == (ids[0], b"first")
+        message.reject("no such user")
+
+    assert "messages=2 dead=1" in member.run("queue", "delete", "mail", fails=True)
+    assert read(member, "queue", "purge", "mail") == {"deleted": 2}
+    assert [(one["id"], one["error"]) for one in read(member, "queue", "show", "mail")] == [(ids[0], "no such user")]
+    member.run("queue", "delete", "mail", "--dead")
+    member.run("queue", "delete", "mail")
+    assert member.keys() == []
+
+
+WORKER = """
+import asyncio, os, signal, sys, folkmoot
+
+async def work(message):
+    print(message.value.decode(), flush=True)
+    await asyncio.sleep(0.2 if message.value == b"poison" else 1)
+    if message.value == b"poison":
+        os.kill(os.getpid(), signal.SIGKILL)
+
+async def main():
+    async with folkmoot.Client(sys.argv[1]) as client:
+        await asyncio.gather(*(client.consume("mail", work, ttl=5, retry_delay=0, max_attempts=2) for _ in range(4)))
+
+asyncio.run(main())
+"""
+
+
+def test_q_8_only_the_message_that_crashes_its_process_dies(site, member):
+    for value in "a", "b", "poison", "c":
+        member.run("queue", "enqueue", "mail", value)
+    worker = None
+
+    def is_empty():
+        nonlocal worker
+        if worker is None or worker.poll() is not None:
+            worker = site.spawn(sys.executable, "-c", WORKER, member.endpoint, log=site.folder / "log")
+        return read(member, "queue", "list")[0]["messages"] == 0
+
+    until(is_empty)
+    [dead] = read(member, "queue", "show", "mail")
+    assert member.run("queue", "show", "mail", dead["id"]) == "poison" and "died" in dead["error"]
+
+
+LEAKING_JOB = """
+import sys, folkmoot.sync
+
+client = folkmoot.sync.Client(sys.argv[1])
+config = client.config("shop").typed(dict, age_key_file=sys.argv[2]).current
+client.enqueue("mail", "task")
+client.receive("mail").reject(f"refused {config!r}")
+
+def work(tick):
+    raise RuntimeError(f"refused {config!r} at postgres://app:hunter2@db/shop")
+
+client.every("report", "100ms", work)
+"""
+
+
+def test_c_21_no_stored_error_has_a_secret_that_the_process_has_loaded(site, member):
+    (site.folder / "schema").write_text(json.dumps({"properties": {"pin": {"writeOnly": True}}}))
+    member.run("config", "schema", "set", "shop", "schema")
+    member.run("config", "recipients", "set", "shop", site.run("config", "keygen", "key").split()[0])
+    for path, value in ("pin", "hunter3"), ("smtp_password", "hunter4"), ("host", "db.example"):
+        member.run("config", "set", "shop", path, value)
+
+    site.spawn(sys.executable, "-c", LEAKING_JOB, member.endpoint, "key", log=site.folder / "log")
+    until(lambda: member.run("get", "report/runs/", "--prefix"))
+    for prefix in "report/", "mail/":
+        stored = member.run("get", prefix, "--prefix")
+        assert "refused" in stored and "db.example" in stored and "hunter" not in stored
 
 
 def test_q_4_messages_that_fit_into_no_request_block_no_other(member):

@@ -55,6 +55,12 @@ pub struct EveryArgs {
     /// Run a tick again if its run was interrupted, or failed during an outage of the store
     #[arg(long)]
     repeat: bool,
+    /// Run a failed tick again, up to this many times; later ticks wait
+    #[arg(long, value_name = "N", default_value_t = 0)]
+    retries: u32,
+    /// Delay before the first retry; it doubles up to 5m
+    #[arg(long, value_name = "DURATION", default_value = "1s", value_parser = duration_or_zero)]
+    retry_delay: Duration,
     /// Time until another replica takes over if this process stops responding: 30s, 1m, or seconds
     #[arg(long, value_name = "TTL", default_value_t = Session::DEFAULT_TTL.as_secs(),
         value_parser = clap::value_parser!(u64).range(5..=86_400))]
@@ -92,6 +98,8 @@ impl EveryArgs {
             ttl: Some(Duration::from_secs(self.ttl)),
             time_limit: self.time_limit,
             grace: Some(self.grace),
+            retries: self.retries,
+            retry_delay: Some(self.retry_delay),
         };
 
         let mut claims =

@@ -42,9 +42,7 @@ enum JobCommand {
     #[command(after_help = "Examples:\n  folkmoot job runs report\n  folkmoot job runs report -w json")]
     Runs(Named),
     Next(NextArgs),
-    /// Request one extra run, also of a paused job; it starts after a running tick
-    #[command(after_help = "Examples:\n  folkmoot job run report")]
-    Run(Named),
+    Run(RunArgs),
     /// Let no further tick start; a running tick continues
     #[command(after_help = "Examples:\n  folkmoot job pause report")]
     Pause(Named),
@@ -60,6 +58,20 @@ enum JobCommand {
 struct Named {
     /// Name of the job
     name: String,
+}
+
+/// Request one extra run, also of a paused job; it starts after a running tick
+#[derive(Args)]
+#[command(after_help = "\
+Examples:
+  folkmoot job run report
+  folkmoot job run report --tick 2027-01-04T03:00Z makes up for a failed night")]
+struct RunArgs {
+    /// Name of the job
+    name: String,
+    /// Run this past tick again, as `job runs` prints it [default: the current time]
+    #[arg(long, value_name = "TIME", value_parser = super::history::time)]
+    tick: Option<i64>,
 }
 
 /// Print the next ticks of a schedule in UTC (RFC 3339); needs no store
@@ -96,8 +108,11 @@ impl JobArgs {
             JobCommand::Next(args) => args.print(context),
             JobCommand::List { prefix } => print_jobs(context, &store.await?, prefix).await,
             JobCommand::Runs(Named { name }) => print_runs(context, &store.await?, name).await,
-            JobCommand::Run(Named { name }) => {
-                store.await?.request_run(name).await?;
+            JobCommand::Run(RunArgs { name, tick }) => {
+                match tick {
+                    Some(tick_ms) => store.await?.request_tick(name, *tick_ms).await?,
+                    None => store.await?.request_run(name).await?,
+                }
                 print_change(name, "requested")
             }
             JobCommand::Pause(Named { name }) => {

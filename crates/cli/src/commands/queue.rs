@@ -1,5 +1,8 @@
 //! The operator's view of queues and their dead letters: `queue`.
 
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStringExt as _;
+
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
@@ -8,13 +11,14 @@ use folkmoot_client::{Client, ErrorKind, MessageState, MessageStatus, QueueStatu
 use serde_json::{Value, json};
 
 use super::catalog::recipe_names;
+use super::kv::value_from_stdin;
 use crate::context::Context;
 use crate::failure::{Failure, Result};
 use crate::output::{list, note, plain};
 
 const MESSAGE_TITLES: [&str; 7] = ["ID", "STATE", "BYTES", "ATTEMPTS", "SINCE", "NEXT", "ERROR"];
 
-/// Inspect queues; retry or delete messages (experimental)
+/// Inspect and purge queues; add, retry or delete messages (experimental)
 ///
 /// A message that fails is delivered again after a growing delay. After its last attempt it becomes a dead
 /// letter, and stays until it is retried or deleted.
@@ -42,12 +46,33 @@ enum QueueCommand {
         prefix: String,
     },
     Show(ShowArgs),
+    /// Append a message to a queue, and print its id
+    #[command(
+        after_help = "Examples:\n  folkmoot queue enqueue mail welcome:ann\n  folkmoot queue enqueue mail < task.json"
+    )]
+    Enqueue {
+        /// Name of the queue
+        name: String,
+        /// Content of the message [default: standard input]
+        value: Option<OsString>,
+    },
     /// Deliver failed messages again now, with all their attempts; a dead letter gets a new id
     #[command(after_help = "Examples:\n  folkmoot queue retry mail --dead\n  folkmoot queue retry mail ID")]
+    #[command(mut_arg("ids", |ids| ids.required_unless_present("dead")))]
     Retry(Selection),
-    /// Delete messages or dead letters for good
-    #[command(after_help = "Examples:\n  folkmoot queue delete mail --dead\n  folkmoot queue delete mail ID")]
+    /// Delete messages or dead letters for good, or with only a name, an empty queue
+    #[command(after_help = "\
+Examples:
+  folkmoot queue delete mail --dead
+  folkmoot queue delete mail ID
+  folkmoot queue delete mail                       the queue itself")]
     Delete(Selection),
+    /// Delete all messages of a queue except its dead letters; work that has begun goes on
+    #[command(after_help = "Examples:\n  folkmoot queue purge mail")]
+    Purge {
+        /// Name of the queue
+        name: String,
+    },
 }
 
 /// List the oldest dead letters and messages of a queue, or print the value of one
@@ -71,7 +96,7 @@ struct Selection {
     /// Name of the queue
     name: String,
     /// Ids, as printed by `queue show`
-    #[arg(required_unless_present = "dead", conflicts_with = "dead")]
+    #[arg(conflicts_with = "dead")]
     ids: Vec<String>,
     /// Select all dead letters
     #[arg(long)]
@@ -87,6 +112,26 @@ impl QueueArgs {
             QueueCommand::Retry(selection) => {
                 let retry = |id: Bytes| async move { store.retry_message(&selection.name, &id).await };
                 selection.change(context, store, "retried", retry).await
+            }
+            QueueCommand::Enqueue { name, value } => {
+                let value = match value {
+                    Some(value) => value.clone().into_vec(),
+                    None => value_from_stdin("after the name or on standard input")?,
+                };
+                let id = store.enqueue(name, value).await?;
+                context.printer.print(|| plain::lines([&id]), || json!({ "id": id }))
+            }
+            QueueCommand::Purge { name } => {
+                let count = store.purge_queue(name).await?;
+                context
+                    .printer
+                    .print(|| plain::lines([format!("{count} deleted")]), || json!({ "deleted": count }))
+            }
+            QueueCommand::Delete(Selection { name, ids, dead: false }) if ids.is_empty() => {
+                store.delete_queue(name).await?;
+                context
+                    .printer
+                    .print(|| plain::lines([format!("Queue {name} deleted")]), || json!({ "queue": name }))
             }
             QueueCommand::Delete(selection) => {
                 let delete = |id: Bytes| async move { store.delete_message(&selection.name, &id).await };

@@ -121,8 +121,10 @@ impl History {
     /// Evaluates the schedule. The tick that is due may still be too early, because the record shows no pause.
     fn calculate(job: &JobState, now_ms: i64) -> Self {
         let shorten = |error: &str| String::from_iter(error.chars().take(SCHEDULE_ERROR_CHARS_MAX));
-        let parse =
-            |schedule: &String| Ticks::parse(schedule, now_ms).map_err(|error| shorten(error.message()));
+        let parse = |schedule: &String| match Ticks::parse(schedule, now_ms) {
+            Ok(ticks) => Ok(ticks.run_by(job)),
+            Err(error) => Err(shorten(error.message())),
+        };
         let mut history = Self { ticks: job.schedule.as_ref().map(parse), ..Self::default() };
         let Some(Ok(ticks)) = &history.ticks else { return history };
 
@@ -139,7 +141,7 @@ impl History {
     }
 }
 
-/// Returns the time up to which the record explains that no tick has started; `None` before the schedule's first run.
+/// Returns the time up to which the record explains that no tick has started; `None` before the first run.
 fn busy_until_ms(job: &JobState) -> Option<i64> {
     let run = job.last.as_ref()?;
     Some(job.done_ms?.max(run.ended_ms.unwrap_or(run.started_ms)))

@@ -44,6 +44,10 @@ pub(super) fn event(
             (EventKind::JobResumed, format!("Job {name} was resumed"))
         }
         (JobKey::Requested, Some(_)) => (EventKind::RunRequested, format!("A run of {job} was requested")),
+        (JobKey::RequestedTick(tick_ms), Some(_)) => {
+            let tick = jiff::Timestamp::from_millisecond(tick_ms).ok()?;
+            (EventKind::RunRequested, format!("A run of {job} was requested for the tick {tick}"))
+        }
         // A run that ends with a result writes the record in the revision that deletes its claim.
         (JobKey::Runner, None) if !changes_record => return Some(interrupted(job, change, lookups)),
         _ => return None,

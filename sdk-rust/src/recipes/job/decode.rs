@@ -15,6 +15,8 @@ pub enum JobKey {
     Paused,
     /// Exists from the request for a run until its claim.
     Requested,
+    /// Exists from the request for this tick until its claim.
+    RequestedTick(i64),
     /// The claim, with the replica as its value. An orderly end deletes it together with a put of [`JobKey::Last`].
     Runner,
 }
@@ -28,7 +30,7 @@ impl JobKey {
             "paused" => Self::Paused,
             "requested" => Self::Requested,
             "runner" => Self::Runner,
-            _ => return None,
+            tick => return name.strip_suffix("/requested").zip(tick.parse().ok().map(Self::RequestedTick)),
         };
         Some((name, kind))
     }
@@ -76,6 +78,7 @@ mod tests {
             (keys.last, JobKey::Last),
             (keys.paused, JobKey::Paused),
             (keys.requested, JobKey::Requested),
+            (format!("{}7", keys.requested_ticks), JobKey::RequestedTick(7)),
             (keys.runner, JobKey::Runner),
         ] {
             assert_eq!(JobKey::parse(&key), Some(("a/b", kind)));

@@ -19,15 +19,17 @@ use tokio::sync::watch;
 pub use self::operator::JobStatus;
 use self::record::{JobKeys, Record};
 pub use self::record::{JobRun, RunState};
+use self::run::Retries;
 pub(crate) use self::run::Run;
-use self::run::TimeLimit;
 use self::skips::OverrunStreak;
 use super::claim::{Claim, ClaimInfo, Kind};
 use super::claim_loop::Claims;
 use super::fence::{FencedTxn, FencingToken};
 use super::membership::{Group, Membership, Recipe};
 use super::retry::through_outages;
+use super::retry_delay::RetryDelay;
 use super::schedule::Schedule;
+use super::time_limit::TimeLimit;
 use super::waiter::Waiter;
 use crate::client::Client;
 use crate::clock::{SKEW_MAX_MS, now_ms};
@@ -39,8 +41,6 @@ use crate::metrics::meters;
 const LATE_MAX_MS: i64 = 10_000;
 /// The wall clock can be set, so a replica reads it at least this often.
 const SLEEP_MAX_MS: i64 = 1000;
-/// Time in which work must end after its time limit. Other replicas then go on without it.
-const STOP_MAX: Duration = Duration::from_secs(10);
 
 /// The treatment of ticks that passed during a long run, during an outage, or while no replica was alive.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -73,6 +73,11 @@ pub struct JobOptions {
     /// Time for which a running tick may continue when its replica stops; none by default. In Rust, only
     /// [`Client::every_until`] can wait.
     pub grace: Option<Duration>,
+    /// How often a tick runs again after it has failed; never by default. Later ticks wait for these retries.
+    pub retries: u32,
+    /// Delay before the first retry; 1 s by default, at most a day. It doubles with each further one, until it has
+    /// reached 5 minutes.
+    pub retry_delay: Option<Duration>,
 }
 
 /// A claimed tick.
@@ -80,7 +85,7 @@ pub struct JobOptions {
 pub struct Tick {
     /// Scheduled time, in milliseconds since 1970. It identifies the tick.
     pub time_ms: i64,
-    /// Number of the attempt, from 1. Only [`JobOptions::repeat`] causes further attempts.
+    /// Number of the attempt, from 1. [`JobOptions::repeat`] and [`JobOptions::retries`] cause further ones.
     pub attempt: u32,
     waiter: Waiter,
 }
@@ -104,10 +109,9 @@ pub(super) struct Job {
     options: JobOptions,
     keys: JobKeys,
     limit: Option<TimeLimit>,
-    /// Time from which ticks count if no run of this schedule is recorded.
-    since: i64,
-    /// Create revision of the key of the record.
-    record_created: i64,
+    retries: Retries,
+    /// Time from which ticks count before the first run.
+    created_ms: i64,
     /// The last claim that was returned.
     delivered: ClaimId,
     /// Whether a claim was sent whose outcome the view has not shown yet.
@@ -124,7 +128,7 @@ struct ClaimId {
 }
 
 /// A run that may be claimed once its time has come.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 struct NextRun {
     tick_ms: i64,
     /// Earliest time of the claim.
@@ -132,8 +136,8 @@ struct NextRun {
     attempt: u32,
     /// See [`Record::done_ms`].
     done_ms: Option<i64>,
-    /// Revision of the operator's request that this run fulfils.
-    request: Option<i64>,
+    /// The operator's request that this run fulfils.
+    request: Option<KeyValue>,
 }
 
 impl NextRun {
@@ -143,31 +147,33 @@ impl NextRun {
 }
 
 impl Job {
-    fn new(name: &str, schedule: Schedule, options: JobOptions, stop: Duration) -> Self {
-        let keys = JobKeys::of(name);
-        let limit = options.time_limit.map(|run| TimeLimit { run, stop });
-        Self {
+    fn new(name: &str, schedule: Schedule, options: JobOptions, kill_after: Duration) -> Result<Self> {
+        let delay = RetryDelay::of(options.retry_delay)?;
+        Ok(Self {
             schedule,
+            keys: JobKeys::of(name),
+            limit: TimeLimit::of(options.time_limit, kill_after)?,
+            retries: Retries { count: options.retries, after_outages: options.repeat, delay },
             options,
-            keys,
-            limit,
-            since: now_ms(),
-            record_created: 0,
+            created_ms: 0,
             delivered: ClaimId::default(),
             is_claiming: watch::Sender::new(false),
             warning: None,
+        })
+    }
+
+    /// Returns the time up to which the ticks are done: that of the last one, whatever its schedule was (J-3).
+    fn done(&self, last: Option<&Record>) -> i64 {
+        let Some(last) = last else { return self.created_ms };
+        match self.offset_in(last) {
+            Some(offset) => self.schedule.done_after(last.done(), offset),
+            None => last.done(),
         }
     }
 
-    /// Returns the time up to which the ticks of this schedule are done.
-    ///
-    /// The record of another schedule counts only from `since`, so a new schedule does not catch up on older ticks.
-    fn done(&self, last: Option<&Record>) -> i64 {
-        match last {
-            Some(last) if last.schedule == self.schedule.to_string() => last.done(),
-            Some(last) => last.done().max(self.since),
-            None => self.since,
-        }
+    /// Returns the offset in a record, if it's that of this schedule's zone.
+    fn offset_in(&self, record: &Record) -> Option<i32> {
+        record.offset_s.filter(|_| record.schedule == self.schedule.to_string())
     }
 
     /// Returns the tick to run next, in the past or in the future, by the treatment of missed ticks. Returns `None` if
@@ -187,24 +193,62 @@ impl Job {
     /// Returns the next run, given that no claim is held: the repetition of the last run, else an operator's
     /// request, else the next tick. Returns `None` if the job is paused without a request, or has no further tick.
     fn next_run(&self, group: &Group, last: Option<&Record>, now: i64) -> Option<NextRun> {
-        let request = group.view.get(self.keys.requested.as_bytes()).map(|kv| kv.mod_revision);
+        let request = self.request(group, now);
         if request.is_none() && group.view.get(self.keys.paused.as_bytes()).is_some() {
             return None;
         }
 
-        if self.options.repeat
-            && let Some(last) = last
-            && let Some(due_ms) = last.repeat_at(now)
+        if let Some(last) = last
+            && let Some(due_ms) = self.repeat_at(last, now)
         {
             let attempt = last.run.attempt.saturating_add(1);
             return Some(NextRun { due_ms, attempt, done_ms: last.done_ms, ..NextRun::at(last.run.tick_ms) });
         }
 
-        // A requested run is no tick of the schedule, so it carries over the time up to which the ticks are done.
-        if request.is_some() {
-            return Some(NextRun { done_ms: Some(self.done(last)), request, ..NextRun::at(now) });
+        // A requested run doesn't advance the schedule, so it carries over the time up to which the ticks are done.
+        if let Some((tick_ms, request)) = request {
+            let done_ms = Some(last.map_or(self.created_ms, Record::done));
+            return Some(NextRun {
+                tick_ms,
+                due_ms: now,
+                attempt: 1,
+                done_ms,
+                request: Some(request.clone()),
+            });
         }
         self.next_tick(last, now).map(NextRun::at)
+    }
+
+    /// Returns the operator's request with the earliest tick, and that tick. An extra run has the current time.
+    fn request<'a>(&self, group: &'a Group, now: i64) -> Option<(i64, &'a KeyValue)> {
+        let prefix = &self.keys.requested_ticks;
+        let tick_of = |kv: &KeyValue| kv.key_text().strip_prefix(prefix)?.parse::<i64>().ok();
+        let for_ticks = group.view.below(prefix.clone()).filter_map(|kv| Some((tick_of(kv)?, kv)));
+        let extra = group.view.get(self.keys.requested.as_bytes()).map(|kv| (now, kv));
+        for_ticks.chain(extra).min_by_key(|(tick_ms, _)| *tick_ms)
+    }
+
+    /// Returns when the tick of `last` runs again, given that its claim is gone; `None` if it doesn't (J-4).
+    fn repeat_at(&self, last: &Record, now: i64) -> Option<i64> {
+        let JobOptions { repeat, retries, .. } = self.options;
+        match last.run.state {
+            RunState::Running => repeat.then_some(now),
+            _ => last.retry_at(now).filter(|_| repeat || retries > 0),
+        }
+    }
+
+    /// Returns the time of the job's creation, if it's stored. A time from before a deletion of `record` doesn't count.
+    fn stored_creation(&self, group: &Group, record: &KeyValue) -> Option<i64> {
+        let stored = group.view.get(self.keys.created.as_bytes())?;
+        stored.value_text().parse().ok().filter(|_| stored.mod_revision >= record.create_revision)
+    }
+
+    /// Returns the transaction that creates the job, if its record still has the revision `modified`.
+    fn creation_txn(&self, modified: i64, now: i64) -> Txn {
+        Txn::new()
+            .when(Compare::mod_revision(&*self.keys.last, Is::Equal, modified))
+            .and_then(Put::new(&self.keys.last, "null"))
+            .and_then(Put::new(&self.keys.created, now.to_string()))
     }
 
     /// Logs why this replica runs nothing, unless that was also the last warning.
@@ -237,17 +281,17 @@ impl Job {
 
             // A claim that only required a missing record would repeat a tick after an operator has deleted it.
             let Some(stored) = group.view.get(self.keys.last.as_bytes()) else {
-                let create = Txn::new().when(Compare::absent(&*self.keys.last));
-                group.try_claim(create.and_then(Put::new(&*self.keys.last, "null"))).await?;
+                group.try_claim(self.creation_txn(0, now)).await?;
                 continue;
             };
 
             let last = Record::parse(stored)?;
-            // The record is new to this replica, or was deleted and created again. Without a run in it, ticks count
-            // from now.
-            if self.record_created != stored.create_revision {
-                self.record_created = stored.create_revision;
-                self.since = now;
+            if last.is_none() {
+                let Some(created_ms) = self.stored_creation(group, stored) else {
+                    group.try_claim(self.creation_txn(stored.mod_revision, now)).await?;
+                    continue;
+                };
+                self.created_ms = created_ms;
             }
 
             let runner = group.view.get(self.keys.runner.as_bytes());
@@ -262,14 +306,13 @@ impl Job {
             if schedule_in_force != schedule {
                 let text = "job stands by until the replicas with another schedule have stopped";
                 self.warn(&name, format!("{text} own={schedule:?} theirs={schedule_in_force:?}"));
-                self.since = now;
-            } else if last.as_ref().is_some_and(|last| last.done() > now + SKEW_MAX_MS) {
+            } else if last.as_ref().map_or(self.created_ms, Record::done) > now + SKEW_MAX_MS {
                 let text = "last tick of the job is in the future, check the clocks, or delete its record";
                 self.warn(&name, format!("{text} key={:?}", self.keys.last));
             } else if let (None, Some(next)) = (runner, self.next_run(group, last.as_ref(), now)) {
                 let is_due = next.due_ms <= now;
                 if is_due && is_store_up {
-                    let txn = self.claim_txn(group, stored.mod_revision, last, next, now);
+                    let txn = self.claim_txn(group, stored.mod_revision, last, &next, now);
                     self.is_claiming.send_replace(true);
                     group.try_claim(txn).await?;
                     continue;
@@ -294,7 +337,7 @@ impl Job {
     fn record_of(
         &self,
         runner: String,
-        next: NextRun,
+        next: &NextRun,
         last: Option<&Record>,
         modified: i64,
         now: i64,
@@ -316,6 +359,11 @@ impl Job {
             schedule,
             number: last.map_or(0, |last| last.number.wrapping_add(1)),
             done_ms: next.done_ms,
+            offset_s: if is_new_tick {
+                self.schedule.offset_at(next.tick_ms)
+            } else {
+                last.and_then(|last| self.offset_in(last))
+            },
             failing: last.and_then(|last| last.clone().without_claim().failures(modified)),
             skipped_total: last.map_or(0, |last| last.skipped_total).wrapping_add(skipped.into()),
             overruns,
@@ -335,7 +383,7 @@ impl Job {
     }
 
     /// Returns the transaction that claims `next`, if the record `last` still has the revision `modified`.
-    fn claim_txn(&self, group: &Group, modified: i64, last: Option<Record>, next: NextRun, now: i64) -> Txn {
+    fn claim_txn(&self, group: &Group, modified: i64, last: Option<Record>, next: &NextRun, now: i64) -> Txn {
         let keys = &self.keys;
         let record = self.record_of(group.session.client().process(), next, last.as_ref(), modified, now);
 
@@ -348,12 +396,13 @@ impl Job {
             .and_then(Put::new(&keys.runner, &record.run.runner).lease(group.session.lease()))
             .and_then(record.put(&keys.last));
 
-        if let Some(last) = last {
-            txn = txn.and_then(last.archive(keys));
-        }
-        if let Some(request) = next.request {
-            txn = txn.when(Compare::mod_revision(&*keys.requested, Is::Equal, request));
-            txn = txn.and_then(Delete::new(&*keys.requested));
+        txn = match last {
+            Some(last) => txn.and_then(last.archive(keys)),
+            None => txn.and_then(Delete::new(&*keys.created)),
+        };
+        if let Some(request) = &next.request {
+            txn = txn.when(Compare::mod_revision(request.key.clone(), Is::Equal, request.mod_revision));
+            txn = txn.and_then(Delete::new(request.key.clone()));
         }
         txn
     }
@@ -371,7 +420,7 @@ impl Job {
         let info =
             ClaimInfo { time_ms: record.run.tick_ms, attempt: record.run.attempt, ..ClaimInfo::default() };
         let stopped = Record { is_stopped: true, ..record.clone() }.put(&self.keys.last);
-        let run = Run::start(&waiter, record, self.schedule.clone(), self.limit, self.options.repeat);
+        let run = Run::start(&waiter, record, self.schedule.clone(), self.limit, self.retries);
 
         let mut claim = Claim::new(waiter, Kind::Tick(run), info);
         claim.held.put_before_release(stopped);
@@ -449,13 +498,9 @@ impl Client {
         options: JobOptions,
         kill_after: Duration,
     ) -> Result<Claims> {
-        let JobOptions { ttl, grace, time_limit, .. } = options;
-        if time_limit == Some(Duration::ZERO) {
-            return Err(Error::invalid("time limit must be greater than 0, omit it for no limit"));
-        }
-
+        let JobOptions { ttl, grace, .. } = options;
         let schedule = Schedule::parse(schedule, options.time_zone.as_deref(), now_ms())?;
-        let job = Job::new(name, schedule, options, kill_after.saturating_add(STOP_MAX));
+        let job = Job::new(name, schedule, options, kill_after)?;
         let source = Membership::source(Recipe::Job(Box::new(job)), ttl);
         Claims::new(self, name, source, grace.unwrap_or_default())
     }
@@ -470,9 +515,9 @@ mod tests {
 
     const MINUTE: i64 = 60_000;
 
-    fn each_minute(missed: MissedTicks, since: i64) -> Job {
+    fn each_minute(missed: MissedTicks, created_ms: i64) -> Job {
         let options = JobOptions { missed, ..JobOptions::default() };
-        Job { since, ..Job::new("j", Schedule::Interval(MINUTE), options, STOP_MAX) }
+        Job { created_ms, ..Job::new("j", Schedule::Interval(MINUTE), options, Duration::ZERO).unwrap() }
     }
 
     fn record(schedule: &str, tick_ms: i64) -> Record {
@@ -492,6 +537,7 @@ mod tests {
             schedule: schedule.to_owned(),
             number: 0,
             done_ms: None,
+            offset_s: None,
             failing: None,
             skipped_total: 0,
             overruns: None,
@@ -502,13 +548,13 @@ mod tests {
     }
 
     #[test]
-    fn j_3_the_option_selects_among_missed_ticks_and_a_new_schedule_has_none() {
+    fn j_3_the_option_selects_among_missed_ticks_whatever_the_last_schedule_was() {
         let cases = [
             (All, "60s", 30, 2),
             (Latest, "60s", 30, 9),
             (Skip, "60s", 30, 10),
             (Skip, "60s", 10, 9),
-            (All, "1s", 30, 10),
+            (All, "1s", 30, 2),
         ];
         for (missed, schedule, late, minute) in cases {
             let now = 9 * MINUTE + late * 1000;
@@ -517,7 +563,47 @@ mod tests {
         }
     }
 
+    /// Returns a replica whose database takes Berlin to be this many minutes ahead of UTC.
+    fn with_own_rules(text: &str, minutes: i32) -> (Job, String) {
+        let schedule = Schedule::parse(text, Some("Europe/Berlin"), 0).unwrap();
+        let options = JobOptions { missed: All, ..JobOptions::default() };
+        let job = Job::new("j", schedule.seen_with(0, minutes * 60), options, Duration::ZERO).unwrap();
+        let stored_text = job.schedule.to_string();
+        (job, stored_text)
+    }
+
     proptest! {
+        #[test]
+        fn j_6_replicas_that_disagree_about_a_zone_run_each_local_time_once(
+            text in prop::sample::select(&["0 9 * * *", "0 9,10 * * *", "*/20 9 * * *", "0 */2 * * *", "@daily"][..]),
+            minutes in prop::sample::select(&[[120, 180], [90, 120], [-180, -240]][..]),
+            alive in prop::collection::vec(1..4usize, 1..30),
+        ) {
+            let replicas = minutes.map(|minutes| with_own_rules(text, minutes));
+            let mut last: Option<Record> = None;
+            let mut local_times = Vec::new();
+            for alive in alive {
+                // Of the replicas in this bit set, the one with the earliest tick wins.
+                let living = replicas.iter().enumerate().filter(|(index, _)| alive & (1 << index) != 0);
+                let claims = living.map(|(_, (job, stored_text))| {
+                    let last = last.clone().map(|last| Record { schedule: stored_text.clone(), ..last });
+                    let tick = job.next_tick(last.as_ref(), 0).unwrap();
+                    job.record_of(String::new(), &NextRun::at(tick), last.as_ref(), 0, tick)
+                });
+                let record = claims.min_by_key(|record| record.run.tick_ms).unwrap();
+                local_times.push(record.run.tick_ms + i64::from(record.offset_s.unwrap()) * 1000);
+                last = Some(record);
+            }
+            prop_assert!(local_times.is_sorted_by(|earlier, later| earlier < later), "{:?}", local_times);
+        }
+
+        #[test]
+        fn j_6_a_job_for_every_hour_has_no_gap_after_a_replica_with_other_rules(minute in 0..2000i64) {
+            let (job, stored_text) = with_own_rules("* * * * *", 120);
+            let last = Record { offset_s: Some(180 * 60), ..record(&stored_text, minute * MINUTE) };
+            prop_assert_eq!(job.next_tick(Some(&last), 0), Some((minute + 1) * MINUTE));
+        }
+
         #[test]
         fn j_5_failures_keep_their_start_until_a_run_succeeds(
             runs in prop::collection::vec(

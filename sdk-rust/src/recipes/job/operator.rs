@@ -1,11 +1,14 @@
 //! The calls that inspect and steer a job from outside its replicas (J-12, J-13).
 
+use jiff::Timestamp;
+
 use super::record::{JobKeys, JobRun, RUNS_KEPT, Record};
 use crate::client::Client;
 use crate::error::{Error, ErrorKind, Result};
-use crate::kv::{Compare, Delete, Get, Keys, Order, Put, SortBy, Txn};
+use crate::kv::{Compare, Delete, Get, Keys, Order, SortBy, Txn};
 use crate::recipes::catalog::RecipeKind;
 use crate::recipes::keys::check_stored_name;
+use crate::recipes::schedule::Schedule;
 
 /// The state of a job.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -41,7 +44,8 @@ impl Client {
     pub async fn job_status(&self, name: &str) -> Result<Option<JobStatus>> {
         check_stored_name(name)?;
         let keys = JobKeys::of(name);
-        let [last, runner, earlier, members, paused, requested] = self
+        let tick_requests = keys.tick_requests();
+        let [last, runner, earlier, members, paused, requested, requested_ticks] = self
             .get_together([
                 Get::new(keys.last),
                 Get::new(keys.runner),
@@ -49,6 +53,7 @@ impl Client {
                 Get::prefix(keys.members).sort(SortBy::Create, Order::Ascending).limit(1),
                 Get::new(keys.paused),
                 Get::new(keys.requested),
+                Get::new(tick_requests).count_only(),
             ])
             .await?;
 
@@ -68,7 +73,7 @@ impl Client {
             schedule,
             replicas: members.count.unsigned_abs(),
             is_paused: paused.count > 0,
-            is_requested: requested.count > 0,
+            is_requested: requested.count + requested_ticks.count > 0,
             runs: last.into_iter().chain(earlier).map(|record| record.run).collect(),
         }))
     }
@@ -97,11 +102,23 @@ impl Client {
     /// [`NotFound`](ErrorKind::NotFound) if there is no such job;
     /// [`FailedPrecondition`](ErrorKind::FailedPrecondition) if it has no replica.
     pub async fn request_run(&self, name: &str) -> Result<()> {
-        if self.existing_job(name).await?.replicas == 0 {
-            let text = format!("job has no replica that could run it, start one first name={name:?}");
-            return Err(Error::new(ErrorKind::FailedPrecondition, text));
+        self.job_with_replica(name).await?;
+        self.put(JobKeys::of(name).requested, self.process()).await.map(drop)
+    }
+
+    /// As [`Client::request_run`], but runs a past tick again. Requests for different ticks all run, the earliest first.
+    ///
+    /// # Errors
+    /// Also [`InvalidArgument`](ErrorKind::InvalidArgument) if `tick_ms` is in the future, or is neither a tick of the
+    /// schedule nor that of a kept run.
+    pub async fn request_tick(&self, name: &str, tick_ms: i64) -> Result<()> {
+        let keys = JobKeys::of(name);
+        let job = self.job_with_replica(name).await?;
+        if !job.runs.iter().any(|run| run.tick_ms == tick_ms) {
+            let now_ms = self.checked_now_ms(keys.last.as_bytes()).await?;
+            check_past_tick(&job.schedule.unwrap_or_default(), tick_ms, now_ms)?;
         }
-        self.put_with(Put::new(JobKeys::of(name).requested, self.process())).await.map(drop)
+        self.put(format!("{}{tick_ms}", keys.requested_ticks), self.process()).await.map(drop)
     }
 
     /// Deletes the runs of a retired job, and its name from [`Client::recipes`].
@@ -116,9 +133,10 @@ impl Client {
         // Each key is named, because another recipe may lie below this one.
         // The ring holds all kept runs except the last.
         let runs = (0..RUNS_KEPT - 1).map(|place| format!("{}{place}", keys.runs));
-        let job_keys = runs.chain([keys.last, keys.paused, keys.requested]);
+        let delete_requests = Delete::new(keys.tick_requests());
+        let job_keys = runs.chain([keys.last, keys.created, keys.paused, keys.requested]);
 
-        let mut txn = Txn::new().when(Compare::absent(Keys::prefix(keys.members)));
+        let mut txn = Txn::new().when(Compare::absent(Keys::prefix(keys.members))).and_then(delete_requests);
         for key in job_keys {
             txn = txn.and_then(Delete::new(key));
         }
@@ -132,10 +150,40 @@ impl Client {
         Ok(())
     }
 
+    async fn job_with_replica(&self, name: &str) -> Result<JobStatus> {
+        let job = self.existing_job(name).await?;
+        if job.replicas == 0 {
+            let text = format!("job has no replica that could run it, start one first name={name:?}");
+            return Err(Error::new(ErrorKind::FailedPrecondition, text));
+        }
+        Ok(job)
+    }
+
     /// Returns the state of a job, or fails with `NotFound`.
     async fn existing_job(&self, name: &str) -> Result<JobStatus> {
         let missing =
             || Error::new(ErrorKind::NotFound, format!("job not found, check its name name={name:?}"));
         self.job_status(name).await?.ok_or_else(missing)
     }
+}
+
+/// Fails unless `time_ms` is a past tick of a stored schedule. The error names the ticks around it.
+fn check_past_tick(schedule: &str, time_ms: i64, now_ms: i64) -> Result<()> {
+    let show = |time_ms: Option<i64>| {
+        let time = time_ms.and_then(|time_ms| Timestamp::from_millisecond(time_ms).ok());
+        time.map_or("none".to_owned(), |time| time.to_string())
+    };
+    let time = show(Some(time_ms));
+    if !(0..=now_ms).contains(&time_ms) {
+        return Err(Error::invalid(format!("only a tick between 1970 and now can run again time={time}")));
+    }
+
+    let ticks = Schedule::parse_stored(schedule, now_ms)?;
+    if ticks.until(time_ms) == Some(time_ms) {
+        return Ok(());
+    }
+    let previous = show(ticks.until(time_ms));
+    let next = show(ticks.after(time_ms));
+    let text = "time is not a tick of the job, choose one and mind its time zone";
+    Err(Error::invalid(format!("{text} time={time} schedule={schedule:?} previous={previous} next={next}")))
 }

@@ -4,23 +4,23 @@ use serde::{Deserialize, Serialize};
 
 use super::skips::OverrunStreak;
 use crate::error::{Error, ErrorKind, Result};
-use crate::kv::{KeyValue, Put};
+use crate::kv::{KeyValue, Keys, Put};
 
 /// Number of runs that a job keeps, including the last one.
 pub(super) const RUNS_KEPT: u64 = 20;
 /// A runner writes far less. The parser keeps unknown fields, at many times their size.
 const RECORD_BYTES_MAX: usize = 64 << 10;
 
-const RETRY_DELAY_FIRST_MS: i64 = 1000;
-/// On a slow link every run seems to meet an outage. The retries must end, or a bug would hold up all later ticks.
-const RETRY_DOUBLINGS_MAX: u32 = 6;
-const RETRY_DELAY_MAX_MS: i64 = RETRY_DELAY_FIRST_MS << RETRY_DOUBLINGS_MAX;
+/// Clocks differ by less. A run that has ended further in the future was recorded with a wrong one.
+const FUTURE_MAX_MS: i64 = 60_000;
 
 /// The keys below the name of a job.
 #[derive(Debug)]
 pub(super) struct JobKeys {
     /// The record of the last run, or `null` before the first.
     pub last: String,
+    /// The time of the job's creation in milliseconds since 1970, until its first run.
+    pub created: String,
     /// The claim, on the lease of the runner.
     pub runner: String,
     /// Prefix of the records of earlier runs. They form a ring, so that a run writes only one of them.
@@ -31,18 +31,28 @@ pub(super) struct JobKeys {
     pub paused: String,
     /// Exists from an operator's request for a run until its claim.
     pub requested: String,
+    /// Prefix of the requests for given ticks. Each key ends with its tick.
+    pub requested_ticks: String,
 }
 
 impl JobKeys {
     pub fn of(name: &str) -> Self {
         Self {
             last: format!("{name}/last"),
+            created: format!("{name}/created"),
             runner: format!("{name}/runner"),
             runs: format!("{name}/runs/"),
             members: format!("{name}/members/"),
             paused: format!("{name}/paused"),
             requested: format!("{name}/requested"),
+            requested_ticks: format!("{name}/requested/"),
         }
+    }
+
+    /// Returns the range of the requests for given ticks.
+    pub fn tick_requests(&self) -> Keys {
+        // `:` follows the digits.
+        Keys::range(format!("{}0", self.requested_ticks)..format!("{}:", self.requested_ticks))
     }
 }
 
@@ -65,7 +75,7 @@ pub enum RunState {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "uniffi", derive(uniffi::Record))]
 pub struct JobRun {
-    /// Scheduled time. For a run that an operator has requested, the time of its claim.
+    /// Scheduled time. For an extra run that an operator has requested, the time of its claim.
     pub tick_ms: i64,
     /// Number of the attempt at this tick, from 1.
     pub attempt: u32,
@@ -73,7 +83,7 @@ pub struct JobRun {
     pub runner: String,
     /// Its state.
     pub state: RunState,
-    /// The first 1,000 characters of the work's error.
+    /// The first 1,000 characters of the work's error, with `***` in place of secrets.
     pub error: Option<String>,
     /// Time of the claim.
     pub started_ms: i64,
@@ -107,6 +117,9 @@ pub(super) struct Record {
     /// For a requested run: the time up to which the ticks of the schedule were done before it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub done_ms: Option<i64>,
+    /// The seconds by which the runner took the schedule's zone to be ahead of UTC, at [`Record::done`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub offset_s: Option<i32>,
     /// The failures before this run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failing: Option<FailureStreak>,
@@ -119,7 +132,7 @@ pub(super) struct Record {
     /// Whether the replica has given up the run because it stops. This distinguishes a deployment from a crash.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_stopped: bool,
-    /// For a run that has failed during an outage: the time from which its tick may run again.
+    /// For a failed run that is retried: the time from which its tick may run again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retry_ms: Option<i64>,
     #[serde(flatten)]
@@ -144,20 +157,11 @@ impl Record {
         self.done_ms.unwrap_or(self.run.tick_ms)
     }
 
-    /// Returns when a job with `repeat` runs this tick again, given that its claim is gone; `None` if it doesn't (J-4).
-    pub fn repeat_at(&self, now: i64) -> Option<i64> {
-        match self.run.state {
-            RunState::Running => Some(now),
-            // No runner waits longer, so a later time comes from a wrong clock.
-            RunState::Failed => self.retry_ms.map(|at| if at > now + RETRY_DELAY_MAX_MS { now } else { at }),
-            RunState::Succeeded | RunState::Interrupted => None,
-        }
-    }
-
-    /// Returns the delay after a failure during an outage; `None` once the attempts are used up.
-    pub fn retry_delay_ms(&self) -> Option<i64> {
-        let doublings = self.run.attempt.saturating_sub(1);
-        (doublings <= RETRY_DOUBLINGS_MAX).then(|| RETRY_DELAY_FIRST_MS << doublings)
+    /// Returns when the tick of a failed run may run again; `None` if it isn't retried (J-4).
+    pub fn retry_at(&self, now: i64) -> Option<i64> {
+        let retry_ms = self.retry_ms.filter(|_| self.run.state == RunState::Failed)?;
+        let has_wrong_clock = self.run.ended_ms.is_none_or(|ended_ms| ended_ms > now + FUTURE_MAX_MS);
+        Some(if has_wrong_clock { now } else { retry_ms })
     }
 
     /// Returns the failures up to and including this run. `revision` is that of this record.

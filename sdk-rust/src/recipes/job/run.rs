@@ -2,27 +2,32 @@
 
 use std::time::Duration;
 
-use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::record::{JobKeys, Record, RunState};
 use crate::clock::BootInstant;
-use crate::error::{Error, ErrorKind, Result};
+use crate::error::ErrorKind;
 use crate::kv::{Compare, Is, Put, Txn};
 use crate::metrics::meters::{FAILED, INTERRUPTED, SUCCEEDED, Timer};
 use crate::outage;
-use crate::recipes::claim::shortened;
+use crate::recipes::claim::for_store;
+use crate::recipes::retry_delay::RetryDelay;
 use crate::recipes::schedule::Schedule;
+use crate::recipes::time_limit::{Supervisor, TimeLimit};
 use crate::recipes::wait_queue::HeldLock;
 use crate::recipes::waiter::Waiter;
 
-/// The limit of each run of a job.
+/// On a slow link every run seems to meet an outage. The retries must end, or a bug would hold up all later ticks.
+const OUTAGE_RETRIES: u32 = 7;
+
+/// Decides which failed runs are retried, and when (J-4).
 #[derive(Clone, Copy, Debug)]
-pub(super) struct TimeLimit {
-    /// Time from the claim until the work must stop.
-    pub run: Duration,
-    /// Further time after which work that has not stopped loses its claim.
-    pub stop: Duration,
+pub(super) struct Retries {
+    /// Number of retries after any failure.
+    pub count: u32,
+    /// Whether a failure during an outage has retries of its own.
+    pub after_outages: bool,
+    pub delay: RetryDelay,
 }
 
 /// What it takes to record the end of a run.
@@ -30,17 +35,14 @@ pub(super) struct TimeLimit {
 struct Attempt {
     record: Record,
     started: BootInstant,
-    may_repeat: bool,
+    retries: Retries,
 }
 
-/// A running tick. A task supervises it until it is dropped, because the work may block the caller's thread.
+/// A running tick.
 #[derive(Debug)]
 pub(crate) struct Run {
     attempt: Box<Attempt>,
-    /// Receives an error at the time limit.
-    overdue: watch::Receiver<Option<Error>>,
-    /// Dropping it ends the task.
-    supervised: watch::Receiver<()>,
+    pub supervisor: Supervisor,
     timer: Timer,
 }
 
@@ -51,53 +53,22 @@ impl Run {
         record: Record,
         schedule: Schedule,
         limit: Option<TimeLimit>,
-        may_repeat: bool,
+        retries: Retries,
     ) -> Self {
         let warnings = warn_of_passing_ticks(runner.name.clone(), schedule, record.run.started_ms);
-        let attempt = Attempt { record, started: BootInstant::now(), may_repeat };
+        let attempt = Attempt { record, started: BootInstant::now(), retries };
 
-        let (report_overdue, overdue) = watch::channel(None);
-        // This channel carries no value. Dropping the run drops `supervised`, which closes it and ends the task.
-        let (supervision, supervised) = watch::channel(());
-        let enforcement = enforce(limit, runner.clone(), attempt.clone(), report_overdue);
-
-        runner.session.connections().handle.spawn(async move {
-            tokio::select! {
-                biased;
-                () = supervision.closed() => {}
-                _ = futures_util::future::join(warnings, enforcement) => {}
-            }
-        });
-        Self { attempt: Box::new(attempt), overdue, supervised, timer: Timer::job_run(&runner.name) }
-    }
-
-    /// Fails after the time limit.
-    pub fn check(&self) -> Result<()> {
-        match &*self.overdue.borrow() {
-            Some(error) => Err(error.clone()),
-            None => Ok(()),
-        }
-    }
-
-    /// Waits for the time limit.
-    pub fn time_is_up(&self) -> impl Future<Output = Error> + Send + use<> {
-        let mut overdue = self.overdue.clone();
-        async move {
-            let error = overdue.wait_for(Option::is_some).await.ok().and_then(|error| error.clone());
-            match error {
-                Some(error) => error,
-                // The channel closed without an error: the run has no limit, or has ended before it.
-                None => std::future::pending().await,
-            }
-        }
+        let stuck = attempt.clone();
+        let holder = runner.clone();
+        let abandon = move |error| record_end(HeldLock::without_gate(holder), stuck, Some(error));
+        let supervisor = Supervisor::start(runner, limit, warnings, abandon);
+        Self { attempt: Box::new(attempt), supervisor, timer: Timer::job_run(&runner.name) }
     }
 
     /// Records the end under the fence, and releases the claim.
     pub async fn end(self, held: HeldLock, error: Option<String>) {
         // Work that is stopped may return normally, or with an error that hides the reason.
-        let overdue = self.check().err().map(|overdue| overdue.message().to_owned());
-        // Ends the supervising task, so that the time limit cannot record a second end.
-        drop(self.supervised);
+        let overdue = self.supervisor.end().err().map(|overdue| overdue.message().to_owned());
 
         let outcome = match (&overdue, &error) {
             (Some(_), _) => FAILED,
@@ -125,30 +96,6 @@ async fn warn_of_passing_ticks(name: String, schedule: Schedule, started: i64) {
     }
 }
 
-/// Reports an error to `overdue` at the time limit. If the work has still not ended after `limit.stop`, records the run
-/// as failed and releases its claim.
-async fn enforce(
-    limit: Option<TimeLimit>,
-    runner: Waiter,
-    attempt: Attempt,
-    overdue: watch::Sender<Option<Error>>,
-) {
-    let Some(limit) = limit else { return };
-    sleep(limit.run).await;
-    let text = format!("run exceeded its time limit time_limit={:?}", limit.run);
-    overdue.send_replace(Some(Error::new(ErrorKind::DeadlineExceeded, &text).with_maybe_applied(false)));
-
-    sleep(limit.stop).await;
-    tracing::error!(
-        name = runner.name,
-        "work ignores its time limit, and only other replicas run ticks until it ends"
-    );
-
-    // In a task of its own, so that the end of the work does not cancel the record.
-    let error = format!("work did not stop: {text}");
-    tokio::spawn(record_end(HeldLock::without_gate(runner), attempt, Some(error)));
-}
-
 /// Returns whether an outage can explain the failure of a run that began at `started`.
 async fn has_met_outage(runner: &Waiter, started: BootInstant) -> bool {
     if !outage::explains_failure(started) {
@@ -164,24 +111,29 @@ async fn has_met_outage(runner: &Waiter, started: BootInstant) -> bool {
 /// Stores the end of a run and deletes its claim, in one transaction. The run has failed if there is an `error`.
 /// Problems are only logged.
 async fn record_end(held: HeldLock, attempt: Attempt, error: Option<String>) {
-    let Attempt { mut record, started, may_repeat } = attempt;
+    let Attempt { mut record, started, retries } = attempt;
     let name = held.waiter().name.clone();
     let tick_ms = record.run.tick_ms;
     record.run.state = if error.is_some() { RunState::Failed } else { RunState::Succeeded };
-    record.run.error = error.as_deref().map(shortened);
+    record.run.error = error.as_deref().map(for_store);
     let ended_ms = held.waiter().session.client().corrected_now_ms();
     record.run.ended_ms = Some(ended_ms);
 
-    // A longer outage would have interrupted the run, and the tick would run again.
-    if error.is_some() && may_repeat && Box::pin(has_met_outage(held.waiter(), started)).await {
-        record.retry_ms = record.retry_delay_ms().map(|delay_ms| ended_ms + delay_ms);
+    if error.is_some() {
+        let number = record.run.attempt;
+        // A longer outage would have interrupted the run, and the tick would run again.
+        let is_retried = number <= retries.count
+            || (retries.after_outages
+                && number <= OUTAGE_RETRIES
+                && Box::pin(has_met_outage(held.waiter(), started)).await);
+        record.retry_ms = is_retried.then(|| ended_ms + retries.delay.after_ms(number));
     }
 
     let result = Txn::new().and_then(record.put(&JobKeys::of(&name).last));
     match (held.release_with(result, Duration::MAX).await, error) {
         (Ok(response), None) if response.succeeded => {}
         (Ok(response), Some(error)) if response.succeeded && record.retry_ms.is_some() => {
-            tracing::warn!(name, tick_ms, error, "job failed during an outage, the tick will run again")
+            tracing::warn!(name, tick_ms, error, "job failed, the tick will run again")
         }
         (Ok(response), Some(error)) if response.succeeded => {
             tracing::error!(name, tick_ms, error, "job failed")

@@ -70,32 +70,40 @@ impl OverrunStreak {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use proptest::prelude::*;
 
     use super::super::MissedTicks::{self, All, Latest, Skip};
     use super::super::record::{Record, RunState};
-    use super::super::{Job, JobOptions, NextRun, STOP_MAX};
+    use super::super::{Job, JobOptions, NextRun};
     use super::*;
+    use crate::kv::KeyValue;
 
     const SECOND: i64 = 1000;
     const MINUTE: i64 = 60 * SECOND;
-    const EACH_MINUTE: [&str; 2] = ["1m", "* * * * *"];
+    const EACH_MINUTE: [&str; 4] = ["1m", "* * * * *", "0 * * * * *", "0 0/1 * * * *"];
 
     fn job(schedule: &str, missed: MissedTicks) -> Job {
         let options = JobOptions { missed, ..JobOptions::default() };
-        Job { since: 0, ..Job::new("j", Schedule::parse(schedule, None, 0).unwrap(), options, STOP_MAX) }
+        Job::new("j", Schedule::parse(schedule, None, 0).unwrap(), options, Duration::ZERO).unwrap()
     }
 
     /// Returns the records of a job. A step has the seconds in which no replica can claim, and those of the next run.
     fn play(job: &Job, steps: &[(i64, i64)]) -> Vec<Record> {
+        play_in_turn(&[job], steps)
+    }
+
+    /// As [`play`], but each step has the next of these replicas.
+    fn play_in_turn(jobs: &[&Job], steps: &[(i64, i64)]) -> Vec<Record> {
         let mut records: Vec<Record> = Vec::new();
         let mut now = 0;
-        for (revision, (absence, duration)) in (0..).zip(steps) {
+        for ((revision, (absence, duration)), job) in (0..).zip(steps).zip(jobs.iter().cycle()) {
             now += absence * SECOND;
             let tick_ms = job.next_tick(records.last(), now).unwrap();
             now = now.max(tick_ms);
             let mut record =
-                job.record_of(String::new(), NextRun::at(tick_ms), records.last(), revision, now);
+                job.record_of(String::new(), &NextRun::at(tick_ms), records.last(), revision, now);
 
             now += duration * SECOND;
             record.run.state = RunState::Succeeded;
@@ -108,16 +116,34 @@ mod tests {
     proptest! {
         #[test]
         fn j_14_each_tick_either_runs_or_is_counted_once(
-            schedule in prop::sample::select(&EACH_MINUTE[..]),
+            spellings in prop::collection::vec(prop::sample::select(&EACH_MINUTE[..]), 1..5),
             missed in prop::sample::select(&[All, Latest, Skip][..]),
             steps in prop::collection::vec((prop_oneof![Just(0i64), 0..400i64], 0..200i64), 1..20),
         ) {
+            let jobs = Vec::from_iter(spellings.iter().map(|schedule| job(schedule, missed)));
             let mut skipped = 0;
-            for (runs, record) in (1u64..).zip(play(&job(schedule, missed), &steps)) {
+            for (runs, record) in (1u64..).zip(play_in_turn(&Vec::from_iter(&jobs), &steps)) {
                 skipped += u64::from(record.run.skipped);
                 prop_assert_eq!(runs + skipped, (record.run.tick_ms / MINUTE).unsigned_abs());
                 prop_assert_eq!(record.skipped_total, skipped);
                 prop_assert!(record.overruns.is_none_or(|streak| u64::from(streak.ticks) <= skipped));
+            }
+        }
+
+        #[test]
+        fn j_14_after_a_change_each_tick_of_the_new_schedule_runs_or_is_counted(
+            periods in prop::collection::vec(1..9i64, 2..5),
+            missed in prop::sample::select(&[All, Latest, Skip][..]),
+            steps in prop::collection::vec((0..900i64, 0..200i64), 2..20),
+        ) {
+            let jobs = Vec::from_iter(periods.iter().map(|minutes| job(&format!("{minutes}m"), missed)));
+            let records = play_in_turn(&Vec::from_iter(&jobs), &steps);
+
+            for (pair, period) in records.windows(2).zip(periods.iter().cycle().skip(1)) {
+                let minutes = pair[0].run.tick_ms / MINUTE + 1..pair[1].run.tick_ms / MINUTE;
+                let between = minutes.filter(|minute| minute % period == 0).count();
+                prop_assert_eq!(pair[1].run.skipped as usize, between);
+                prop_assert!(missed != All || between == 0);
             }
         }
 
@@ -146,16 +172,17 @@ mod tests {
     fn j_14_extra_runs_skip_nothing_and_other_settings_end_a_streak() {
         let slow = job("1m", Latest);
         let last = play(&slow, &[(0, 200); 3]).pop().unwrap();
-        let next = NextRun::at(60 * MINUTE);
-        let record = |job: &Job, next| job.record_of(String::new(), next, Some(&last), 3, 60 * MINUTE);
+        let next = || NextRun::at(60 * MINUTE);
+        let record = |job: &Job, next| job.record_of(String::new(), &next, Some(&last), 3, 60 * MINUTE);
         assert!(last.overruns.is_some());
 
-        for extra in [NextRun { request: Some(1), ..next }, NextRun { attempt: 2, ..next }] {
+        let requested = NextRun { request: Some(KeyValue::default()), ..next() };
+        for extra in [requested, NextRun { attempt: 2, ..next() }] {
             let extra = record(&slow, extra);
             assert_eq!((extra.skipped_total, extra.overruns), (last.skipped_total, last.overruns));
         }
-        assert_eq!(record(&job("5m", Latest), next).overruns, None);
-        assert_eq!(record(&job("1m", All), next).overruns, None);
+        assert_eq!(record(&job("5m", Latest), next()).overruns, None);
+        assert_eq!(record(&job("1m", All), next()).overruns, None);
     }
 
     #[test]

@@ -16,14 +16,17 @@ const SCHEDULE_BYTES_MAX: usize = 2048;
 pub struct Ticks(Schedule);
 
 impl Ticks {
-    /// Parses a schedule as replicas store it. Fails also if this machine lacks its time zone.
+    /// Parses a schedule as replicas store it.
     pub fn parse(stored: &str, now_ms: i64) -> Result<Self> {
-        // A cron expression ends with its time zone, and an interval has no space.
-        let schedule = match stored.rsplit_once(' ') {
-            Some((cron, zone)) => Schedule::parse(cron, Some(zone).filter(|zone| *zone != "UTC"), now_ms),
-            None => Schedule::parse(stored, None, now_ms),
-        };
-        schedule.map(Self)
+        Schedule::parse_stored(stored, now_ms).map(Self)
+    }
+
+    /// Follows the last runner of `job`, if its rules for the time zone differ from this machine's.
+    pub fn run_by(self, job: &JobState) -> Self {
+        match job.done_ms.zip(job.offset_s) {
+            Some((done_ms, offset)) => Self(self.0.seen_with(done_ms, offset)),
+            None => self,
+        }
     }
 
     /// Returns the first tick after a time, both in milliseconds since 1970. An earlier time counts as 1970.
@@ -47,8 +50,10 @@ pub struct JobState {
     pub claim_revision: Option<i64>,
     /// The last run, without its error.
     pub last: Option<JobRun>,
-    /// Time up to which the ticks of `schedule` are done; `None` before its first run.
+    /// Time up to which the ticks are done; `None` before the first run.
     pub done_ms: Option<i64>,
+    /// The seconds by which the last runner took the zone of `schedule` to be ahead of UTC at that time.
+    pub offset_s: Option<i32>,
     /// The failures since the last success, including the last run.
     pub failures: Option<FailureStreak>,
     /// Whether the last run is the newest of those failures.
@@ -91,9 +96,9 @@ impl JobState {
         if self.schedule.is_none() && record.schedule.len() <= SCHEDULE_BYTES_MAX {
             self.schedule = Some(record.schedule.clone());
         }
-        // The ticks of an earlier schedule say nothing about this one.
+        self.done_ms = Some(record.done());
         if self.schedule.as_ref() == Some(&record.schedule) {
-            self.done_ms = Some(record.done());
+            self.offset_s = record.offset_s;
             self.overruns = record.overruns;
         }
         self.skipped_total = record.skipped_total;

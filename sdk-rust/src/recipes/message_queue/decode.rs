@@ -35,6 +35,14 @@ mod tests {
     use super::*;
 
     #[test]
+    fn the_attempts_of_format_4_still_count() {
+        let value = r#"{"due_ms":9,"count":3,"since_ms":1,"error":"no database"}"#.into();
+        let attempts = Attempts::parse(&KeyValue { value, ..KeyValue::default() }).without_claim();
+        assert_eq!((attempts.counted(), attempts.crashes), (3, 0));
+        assert_eq!(attempts.error.as_deref(), Some("no database"));
+    }
+
+    #[test]
     fn the_key_that_a_receiver_writes_is_recognised() {
         let key = QueueKeys::of("a/b").unwrap().dead_attempts.key(b"7");
         assert_eq!(DeadLetter::names(std::str::from_utf8(&key).unwrap()), Some(("a/b", "7")));

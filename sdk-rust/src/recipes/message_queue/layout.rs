@@ -4,7 +4,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::error::Result;
-use crate::kv::{Get, KeyValue, Put};
+use crate::kv::{Compare, Delete, Get, KeyValue, Keys, Put, Txn};
 use crate::recipes::keys::check_stored_name;
 
 /// A prefix whose keys end with the id of a message.
@@ -25,8 +25,12 @@ impl Folder {
         Get::new(self.key(id))
     }
 
+    pub fn range(&self) -> Keys {
+        Keys::prefix(&self.0)
+    }
+
     pub fn all(&self) -> Get {
-        Get::prefix(&self.0)
+        Get::new(self.range())
     }
 }
 
@@ -59,10 +63,18 @@ impl QueueKeys {
             dead_attempts: folder("dead-attempts"),
         })
     }
+
+    /// Stores the attempts of a message, or deletes them if another client has removed the message.
+    pub fn store_attempts(&self, id: &[u8], attempts: &Attempts) -> Txn {
+        Txn::new()
+            .when(Compare::exists(self.items.key(id)))
+            .and_then(attempts.put(self.attempts.key(id)))
+            .or_else(Delete::new(self.attempts.key(id)))
+    }
 }
 
-pub(super) fn new_id() -> Bytes {
-    format!("{:032x}", rand::random::<u128>()).into()
+pub(super) fn new_id() -> String {
+    format!("{:032x}", rand::random::<u128>())
 }
 
 /// The deliveries of a message. Times are in milliseconds since 1970, on the clock of the last receiver.
@@ -73,8 +85,20 @@ pub(super) struct Attempts {
     pub count: u32,
     /// Time of the first delivery.
     pub since_ms: i64,
-    /// The last error that a consumer has reported.
+    /// Why the last attempt has failed.
     pub error: Option<String>,
+    /// The deliveries that a consumer has given up because it stops. They are no attempts.
+    #[serde(default)]
+    pub stops: u32,
+    /// The process that holds the message. If it outlasts the claim, that process has crashed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub receiver: Option<String>,
+    /// The attempts in a row that have ended in a crash.
+    #[serde(default)]
+    pub crashes: u32,
+    /// Whether the last attempt was the only work of its client.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_isolated: bool,
 }
 
 impl Attempts {
@@ -83,6 +107,27 @@ impl Attempts {
     /// A damaged record counts as no attempt, so that its message is delivered.
     pub fn parse(kv: &KeyValue) -> Self {
         serde_json::from_slice(&kv.value).unwrap_or_default()
+    }
+
+    /// Returns the number of deliveries that count towards the limit.
+    pub fn counted(&self) -> u32 {
+        self.count.saturating_sub(self.stops)
+    }
+
+    /// Returns the record as it stands when its claim is gone.
+    pub fn without_claim(mut self) -> Self {
+        if let Some(process) = self.receiver.take() {
+            let work = if self.is_isolated { "this message and no other" } else { "this message" };
+            self.error =
+                Some(format!("process died or lost the store while it handled {work} process={process}"));
+            self.crashes = self.crashes.saturating_add(1);
+        }
+        self
+    }
+
+    /// Returns the record of an attempt that the receiver has ended itself.
+    pub fn ended(self) -> Self {
+        Self { receiver: None, crashes: 0, is_isolated: false, ..self }
     }
 
     pub fn put(&self, key: Bytes) -> Put {

@@ -7,6 +7,8 @@ pub(super) mod decode;
 mod delivery;
 mod layout;
 mod operator;
+mod policy;
+mod receiver;
 pub(super) mod state;
 
 use std::convert::Infallible;
@@ -15,10 +17,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-pub(crate) use self::delivery::Delivery;
-use self::delivery::{Receiver, RetryPolicy};
+pub(crate) use self::delivery::{Delivery, Rejection};
 use self::layout::QueueKeys;
 pub use self::operator::{MessageState, MessageStatus, QueueStatus};
+use self::policy::Policy;
+pub(crate) use self::receiver::Consumer;
+use self::receiver::Receiver;
 use super::acquire::in_private_session;
 use super::catalog;
 use super::claim::{Claim, ClaimInfo};
@@ -29,6 +33,8 @@ use crate::client::Client;
 use crate::error::{Error, ErrorKind, Result};
 use crate::outage::Acceptance;
 use crate::session::Session;
+
+const GRACE_DEFAULT: Duration = Duration::from_secs(10);
 
 /// Options of [`Client::receive_with`] and [`Client::consume_with`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -41,18 +47,26 @@ pub struct ReceiveOptions {
     /// Delay after the first failed delivery; 1 s by default, at most a day. It doubles with each further one, until it
     /// has reached 5 minutes.
     pub retry_delay: Option<Duration>,
-    /// Number of deliveries after which a message becomes a dead letter; by default 25, which take 83 minutes.
+    /// Number of failed attempts after which a message becomes a dead letter; by default 25, which take 83 minutes.
     pub max_attempts: Option<u32>,
+    /// Longest time for one message; unlimited by default. The work is then stopped, and the attempt has failed.
+    pub time_limit: Option<Duration>,
+    /// Time for which the work may continue when its consumer stops; 10 s by default. In Rust, only
+    /// [`Client::consume_until`] can wait.
+    pub grace: Option<Duration>,
 }
 
 /// A message in the work of [`Client::consume`], whose result decides about the acknowledgement.
 #[derive(Clone, Debug)]
 pub struct ConsumedMessage {
+    /// The id that [`Client::enqueue`] has returned.
+    pub id: String,
     /// Its content.
     pub value: Bytes,
     /// Number of this delivery, from 1.
     pub attempt: u32,
     waiter: Waiter,
+    rejection: Rejection,
 }
 
 impl ConsumedMessage {
@@ -65,12 +79,19 @@ impl ConsumedMessage {
     pub fn txn(&self) -> FencedTxn {
         FencedTxn::new(&self.waiter, ErrorKind::NotHeld)
     }
+
+    /// Makes the message a dead letter when the work returns, whatever its result. `reason` is recorded as its error.
+    pub fn reject(self, reason: impl Display) {
+        let _ = self.rejection.set(reason.to_string());
+    }
 }
 
 /// A received message. Dropping it releases it in the background, and it is delivered again.
 #[derive(Debug)]
 #[must_use = "a message that is not acknowledged is delivered again"]
 pub struct Message {
+    /// The id that [`Client::enqueue`] has returned.
+    pub id: String,
     /// Its content.
     pub value: Bytes,
     /// Number of this delivery, from 1.
@@ -103,6 +124,12 @@ impl Message {
         self.claim.finish(None).await
     }
 
+    /// Makes the message a dead letter at once, with `reason` as its error. Fails and cancels as [`Message::ack`] does.
+    pub async fn reject(self, reason: impl Display) -> Result<()> {
+        self.claim.reject(reason.to_string());
+        self.claim.finish(None).await
+    }
+
     /// Returns the message to the queue, which delivers it again after a delay. Returns false if it was no longer held.
     pub async fn release(self) -> Result<bool> {
         self.claim.release().await
@@ -110,15 +137,17 @@ impl Message {
 }
 
 impl Client {
-    /// Appends a message to the queue. Fails with [`Ambiguous`](ErrorKind::Ambiguous) if the response was lost.
+    /// Appends a message to the queue, and returns its id. Fails with [`Ambiguous`](ErrorKind::Ambiguous) if the
+    /// response was lost.
     ///
     /// # Cancel safety
     /// If the future is dropped, the change may or may not be applied.
-    pub async fn enqueue(&self, name: &str, value: impl AsRef<[u8]>) -> Result<()> {
+    pub async fn enqueue(&self, name: &str, value: impl AsRef<[u8]>) -> Result<String> {
         super::keys::check_name(name)?;
-        let put = self.put(QueueKeys::of(name)?.items.key(&layout::new_id()), value);
+        let id = layout::new_id();
+        let put = self.put(QueueKeys::of(name)?.items.key(id.as_bytes()), value);
         let (stored, ()) = futures_util::future::join(put, catalog::record_queue(self, name)).await;
-        stored.map(drop)
+        stored.map(|_| id)
     }
 
     /// Waits for the oldest message that is due and that no other receiver holds, also through outages.
@@ -132,7 +161,8 @@ impl Client {
     /// As [`Client::receive`], with options.
     pub async fn receive_with(&self, name: &str, options: ReceiveOptions) -> Result<Message> {
         let claim = self.claim_message(name, options).await?;
-        Ok(Message { value: claim.info().value.clone(), attempt: claim.info().attempt, claim })
+        let ClaimInfo { id, value, attempt, .. } = claim.info().clone();
+        Ok(Message { id, value, attempt, claim })
     }
 
     /// Runs `work` for one message after the other, also through outages, until the future is dropped.
@@ -155,19 +185,40 @@ impl Client {
         &self,
         name: &str,
         options: ReceiveOptions,
-        mut work: impl FnMut(ConsumedMessage) -> F,
+        work: impl FnMut(ConsumedMessage) -> F,
     ) -> Result<Infallible> {
+        self.consume_until(name, options, std::future::pending(), work).await
+    }
+
+    /// As [`Client::consume_with`], until `stop` resolves; returns its output. Running work then has
+    /// [`ReceiveOptions::grace`] to end. If it needs longer, its message returns to the queue and has lost no attempt.
+    pub async fn consume_until<T, E: Display, F: Future<Output = Result<(), E>>>(
+        &self,
+        name: &str,
+        options: ReceiveOptions,
+        stop: impl Future<Output = T>,
+        mut work: impl FnMut(ConsumedMessage) -> F,
+    ) -> Result<T> {
         let start = |claim: &Claim| {
-            let ClaimInfo { value, attempt, .. } = claim.info().clone();
-            work(ConsumedMessage { value, attempt, waiter: claim.held.waiter().clone() })
+            let ClaimInfo { id, value, attempt, .. } = claim.info().clone();
+            let waiter = claim.held.waiter().clone();
+            work(ConsumedMessage {
+                id,
+                value,
+                attempt,
+                waiter,
+                rejection: claim.rejection().unwrap_or_default(),
+            })
         };
-        self.consumer(name, options)?.serve(std::future::pending(), start).await
+        self.consumer(name, options)?.serve(stop, start).await
     }
 
     /// Returns the messages of [`Client::consume`], for language bindings.
     #[doc(hidden)]
     pub fn consumer(&self, name: &str, options: ReceiveOptions) -> Result<Claims> {
-        Claims::new(self, name, Source::Queue(options, Acceptance::default()), Duration::ZERO)
+        Policy::of(&options)?;
+        let grace = options.grace.unwrap_or(GRACE_DEFAULT);
+        Claims::new(self, name, Source::Queue(options, Consumer::default()), grace)
     }
 
     /// As [`Client::receive_with`], for language bindings.
@@ -176,23 +227,23 @@ impl Client {
         self.next_message(name, options, None).await
     }
 
-    /// Waits for a message and claims it. A consumer passes the same acceptance each time, and a single call none.
+    /// Waits for a message and claims it. A single call has no `consumer`.
     pub(super) async fn next_message(
         &self,
         name: &str,
         options: ReceiveOptions,
-        consumer: Option<&Acceptance>,
+        consumer: Option<&Consumer>,
     ) -> Result<Claim> {
         let keys = &QueueKeys::of(name)?;
-        let policy = RetryPolicy::of(&options)?;
+        let policy = Policy::of(&options)?;
         let attempt = |session: Session| async move {
             catalog::record_queue(self, name).await;
-            session.unless_lost(Receiver { session: &session, keys, policy }.receive(consumer)).await
+            session.unless_lost(Receiver { session: &session, keys, policy, consumer }.receive()).await
         };
 
         let open = self.session_with_ttl(options.ttl);
         let single_call = Acceptance::default();
-        let acceptance = consumer.unwrap_or(&single_call);
+        let acceptance = consumer.map_or(&single_call, |consumer| &consumer.acceptance);
         in_private_session(open, name, acceptance, options.timeout, "no message received", attempt).await
     }
 }

@@ -1,4 +1,4 @@
-//! The calls that inspect a queue, and retry or delete its messages.
+//! The calls that inspect or delete a queue, and retry or delete its messages.
 
 use bytes::Bytes;
 
@@ -6,6 +6,7 @@ use super::layout::{Attempts, Folder, QueueKeys, new_id};
 use crate::client::Client;
 use crate::error::{Error, ErrorKind, Result};
 use crate::kv::{Compare, Delete, Is, KeyValue, Order, Put, SortBy, Txn};
+use crate::recipes::catalog::RecipeKind;
 
 /// The numbers of messages in a queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,7 +47,7 @@ pub struct MessageStatus {
     pub since_ms: Option<i64>,
     /// Earliest time of the next delivery, while it is retrying.
     pub due_ms: Option<i64>,
-    /// The last error that the work of [`Client::consume`] has returned for it.
+    /// Why its last attempt has failed.
     pub error: Option<String>,
 }
 
@@ -108,6 +109,7 @@ impl Client {
     pub async fn message_status(&self, name: &str, id: &[u8]) -> Result<MessageStatus> {
         let Stored { item, attempts, state, .. } = self.stored_message(&QueueKeys::of(name)?, id).await?;
         let attempts = attempts.as_ref().map(Attempts::parse).unwrap_or_default();
+        let attempts = if state == MessageState::Held { attempts } else { attempts.without_claim() };
         Ok(MessageStatus {
             value: item.value,
             state,
@@ -128,7 +130,7 @@ impl Client {
         let retry = |message: &Stored| match message.state {
             MessageState::Dead => {
                 let KeyValue { value, lease, .. } = &message.item;
-                message.delete().and_then(Put::new(keys.items.key(&new_id()), value).lease(*lease))
+                message.delete().and_then(Put::new(keys.items.key(new_id().as_bytes()), value).lease(*lease))
             }
             _ => message.if_unchanged().and_then(Delete::new(message.attempts_key.clone())),
         };
@@ -142,6 +144,54 @@ impl Client {
     /// receiver holds it, or it has changed during the call.
     pub async fn delete_message(&self, name: &str, id: &[u8]) -> Result<()> {
         self.change_message(&QueueKeys::of(name)?, id, Stored::delete).await
+    }
+
+    /// Deletes all messages of a queue except its dead letters, and returns their number. Work that has begun goes on.
+    ///
+    /// # Errors
+    /// [`NotFound`](ErrorKind::NotFound) if there is no such queue.
+    pub async fn purge_queue(&self, name: &str) -> Result<u64> {
+        let keys = QueueKeys::of(name)?;
+        let purge = Txn::new()
+            .and_then(keys.items.all().count_only())
+            .and_then(Delete::new(keys.items.range()))
+            .and_then(Delete::new(keys.attempts.range()));
+        let deleted = self.commit(purge).await?.get(0).map_or(0, |items| items.count.unsigned_abs());
+        if deleted == 0 {
+            self.check_queue_exists(name).await?;
+        }
+        Ok(deleted)
+    }
+
+    /// Deletes an empty queue from [`Client::recipes`].
+    ///
+    /// # Errors
+    /// [`NotFound`](ErrorKind::NotFound) if there is no such queue;
+    /// [`FailedPrecondition`](ErrorKind::FailedPrecondition) if it has a message or a dead letter.
+    pub async fn delete_queue(&self, name: &str) -> Result<()> {
+        let keys = QueueKeys::of(name)?;
+        let delete = Txn::new()
+            .when(Compare::absent(keys.items.range()))
+            .when(Compare::absent(keys.dead.range()))
+            .and_then(Delete::new(keys.attempts.range()))
+            .and_then(Delete::new(keys.dead_attempts.range()));
+        if !self.commit(delete).await?.succeeded {
+            let QueueStatus { messages, dead, .. } = self.queue_status(name).await?;
+            let text = "queue is not empty, purge it and delete its dead letters first";
+            let text = format!("{text} name={name:?} messages={messages} dead={dead}");
+            return Err(Error::new(ErrorKind::FailedPrecondition, text));
+        }
+
+        self.check_queue_exists(name).await?;
+        self.delete(Delete::new(RecipeKind::Queue.key(name))).await.map(drop)
+    }
+
+    async fn check_queue_exists(&self, name: &str) -> Result<()> {
+        if self.get(RecipeKind::Queue.key(name)).await?.count == 0 {
+            let text = format!("queue not found, check its name name={name:?}");
+            return Err(Error::new(ErrorKind::NotFound, text));
+        }
+        Ok(())
     }
 
     /// Reads a message, and commits the transaction that `change` builds for it. Fails with `Conflict` if a receiver

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::instance::Health;
+use crate::redaction::redact;
 
 const REASON_BYTES_MAX: usize = 120;
 const CHECK_FAILED: &str = "health check failed";
@@ -33,7 +34,7 @@ pub struct HealthReport {
 impl Health {
     /// Adds the reason for this health, such as `database unreachable`.
     ///
-    /// Every reader of the service sees it, so it must not contain a secret. It is cut to one line of 120 bytes.
+    /// Every reader of the service sees it, so known secrets are masked. It is cut to one line of 120 bytes.
     /// [`Health::Up`] has no reason.
     pub fn because(self, reason: impl AsRef<str>) -> HealthReport {
         HealthReport::new(self, reason.as_ref())
@@ -49,8 +50,8 @@ impl From<Health> for HealthReport {
 impl HealthReport {
     fn new(health: Health, text: &str) -> Self {
         let mut reason = String::new();
-        if health != Health::Up {
-            for letter in text.trim_start().chars() {
+        if health != Health::Up && !text.is_empty() {
+            for letter in redact(text).trim_start().chars() {
                 let letter = if disturbs_a_line(letter) { ' ' } else { letter };
                 if reason.len() + letter.len_utf8() > REASON_BYTES_MAX {
                     break;

@@ -1160,7 +1160,14 @@ impl Publish {
     /// Returns `items` after the changes of this publication.
     async fn applied_to(&self, items: Items) -> Result<Items> {
         let base = if self.options.replace { Items::new() } else { items };
-        let changes = self.item_changes(&base).await?;
+        let changes = self.item_changes(&base).await;
+        // An invisible character is the better explanation for a file that doesn't parse.
+        if changes.as_ref().is_err_and(|error| error.kind() == ErrorKind::InvalidConfig) {
+            for (path, value) in &self.changes {
+                invisible::check(path, value.as_deref().unwrap_or_default())?;
+            }
+        }
+        let changes = changes?;
         Ok(ledger::changed(base, &changes))
     }
 

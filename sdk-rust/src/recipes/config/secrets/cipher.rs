@@ -281,6 +281,7 @@ impl Keyring {
             None if self.accepts_unbound => &plaintext,
             None => return Err(Invalid(UNBOUND)),
         };
+        crate::redaction::remember([text]);
         let value = Scalar { text: text.to_owned(), is_literal };
         if value.is_writable() { Ok(value) } else { Err(Invalid(DAMAGED)) }
     }

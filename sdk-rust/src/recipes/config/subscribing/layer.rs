@@ -69,6 +69,9 @@ pub(super) fn read(namespace: &str, view: &PrefixView, identity: Option<&Identit
         state,
         findings: Findings::read(get(track.key_name())),
         fallback: (state != ReleaseState::Stable && stable > 0).then_some(stable),
+        is_main_newer: track != Track::newest(&head)
+            && track == Track::Rollout
+            && head.release != head.stable,
         head_revision,
         changed_at: changes.map(|kv| kv.mod_revision).max().unwrap_or(0),
     };

@@ -8,8 +8,33 @@ use serde_json::Value;
 use super::model::{FAULTS_MAX, PATH_MARK};
 use crate::error::{Error, ErrorKind};
 use crate::recipes::config::formats::scalars::OCTAL_ADVICE;
+use crate::redaction;
 
 const WITHHELD: &str = "the details may contain a secret, see the application's log";
+/// A text whose name has one of these endings counts as a secret, also without encryption. Only letters are compared.
+const SECRET_ENDINGS: [&str; 8] =
+    ["password", "passwd", "secret", "token", "apikey", "accesskey", "secretkey", "privatekey"];
+
+/// Keeps the texts of a configuration that are named like secrets out of all that the application stores (C-21).
+pub(super) fn remember_secrets(tree: &Value) {
+    let is_secret = |name: &str| {
+        let letters = String::from_iter(name.chars().filter(char::is_ascii_alphabetic)).to_ascii_lowercase();
+        SECRET_ENDINGS.iter().any(|ending| letters.ends_with(ending))
+    };
+
+    let mut secrets = Vec::new();
+    let mut pending = vec![tree];
+    while let Some(value) = pending.pop() {
+        pending.extend(value.as_array().into_iter().flatten());
+        for (name, inner) in value.as_object().into_iter().flatten() {
+            match inner {
+                Value::String(text) if is_secret(name) => secrets.push(&**text),
+                _ => pending.push(inner),
+            }
+        }
+    }
+    redaction::remember(secrets);
+}
 
 /// The reason for a rejection.
 #[derive(Clone, PartialEq)]
@@ -49,7 +74,7 @@ impl Reason {
 
     /// Returns the text for the reader's reports and for the release's state.
     pub fn for_store(&self, has_secrets: bool) -> String {
-        self.summary.as_ref().filter(|_| has_secrets).unwrap_or(&self.text).clone()
+        redaction::redact(self.summary.as_ref().filter(|_| has_secrets).unwrap_or(&self.text))
     }
 }
 

@@ -90,10 +90,20 @@ impl Recorder<'_> {
         }
     }
 
-    /// Applies the rules to one state key. Does nothing if the head has changed, which the reader is about to receive.
+    /// Records an outcome for the reader's release. In a rollout, a failure also stops a later release for all readers,
+    /// which is the likely cause.
     pub async fn record(&self, status: &Status, outcome: Outcome) -> Result<()> {
+        if status.is_main_newer && matches!(outcome, Outcome::Rejected | Outcome::FailedLater) {
+            self.record_on(Track::Main, status, outcome).await?;
+        }
+        self.record_on(status.track, status, outcome).await
+    }
+
+    /// Applies the rules to one state key. Does nothing if the head has changed, which the reader is about to receive.
+    async fn record_on(&self, track: Track, status: &Status, outcome: Outcome) -> Result<()> {
         let head_key = key_of(&status.namespace, HEAD);
-        let state_key = status.state_key();
+        let state_key = key_of(&status.namespace, track.key_name());
+        let is_own_track = track == status.track;
         let if_same_head =
             || Txn::new().when(Compare::mod_revision(head_key.clone(), Is::Equal, status.head_revision));
 
@@ -104,11 +114,14 @@ impl Recorder<'_> {
             let mut findings = Findings::read(kv);
 
             let is_from_publisher = kv.is_some_and(|kv| kv.create_revision <= status.head_revision);
-            let is_open = is_from_publisher && status.state != ReleaseState::Stable;
+            let is_open = is_from_publisher && (status.state != ReleaseState::Stable || !is_own_track);
             let state = match &findings.failure {
                 Some(failure) if failure.version == self.version => ReleaseState::Failed,
                 failure => rules::state(is_open, failure.is_some()),
             };
+            if !is_own_track && state != ReleaseState::Pending {
+                return Ok(());
+            }
             let is_awaited = match outcome {
                 // These count whatever the others do, so they need not wait for their reports.
                 Outcome::Checking | Outcome::Rejected => true,
@@ -121,7 +134,7 @@ impl Recorder<'_> {
                 is_leaving: self.is_leaving,
                 has_check: self.has_check,
                 needs_check: findings.needs_check,
-                is_rollout: status.track == Track::Rollout,
+                is_rollout: track == Track::Rollout,
             };
 
             let written_at = kv.map_or(0, |kv| kv.mod_revision);

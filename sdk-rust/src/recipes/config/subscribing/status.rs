@@ -18,6 +18,8 @@ pub(super) struct Status {
     pub findings: Findings,
     /// The stable release, if it is another one.
     pub fallback: Option<i64>,
+    /// Whether the reader is in a rollout, and a release for all readers has followed that.
+    pub is_main_newer: bool,
     pub head_revision: i64,
     /// Revision of the last put of the head or an item; 0 for an empty namespace.
     pub changed_at: i64,

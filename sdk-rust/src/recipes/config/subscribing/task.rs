@@ -150,6 +150,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigTask<T> {
             self.namespaces.iter().filter_map(|name| decrypted.get_key_value(name)).collect();
         let (mut tree, alternative) = self.selection.trees(&ordered, locate).map_err(Reason::own)?;
 
+        super::reason::remember_secrets(&tree);
         let value = model::accept(&mut tree, &alternative, old, self.validate.as_ref()).await;
         let (value, unused) = value.map_err(|error| {
             let step = if error.kind() == ErrorKind::Rejected { model::REJECTED } else { model::MISFIT };
