@@ -21,7 +21,7 @@ const (
 // when the work has returned, or after 10 s at the latest. This process campaigns again once the work has returned and
 // the check has passed twice in a row, so the check must be able to pass while no work runs.
 //
-// The reason is stored for operators, so it must not contain a secret. It is cut to one line of 120 bytes.
+// The reason is stored for operators, with known secrets masked. It is cut to one line of 120 bytes.
 func WithCheck(check func(ctx context.Context) (healthy bool, reason string)) LockOption {
 	return leaderCheck(check)
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"strconv"
 	"time"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
@@ -58,6 +59,17 @@ func WithRepeat() JobOption {
 	return jobOption(func(j *job) { j.repeats = true })
 }
 
+// WithRetries runs a failed tick again, up to this many times. Later ticks wait for these retries.
+func WithRetries(retries int) JobOption {
+	return jobOption(func(j *job) { j.retries = retries })
+}
+
+// WithRetryDelay sets the delay before the first retry, which is 1 s by default and at most a day. It doubles with each
+// further one, until it has reached 5 minutes.
+func WithRetryDelay(delay time.Duration) JobOption {
+	return jobOption(func(j *job) { j.retryDelay = delay })
+}
+
 // WithTimeLimit cancels a run's context after this time, with the cause [ErrDeadlineExceeded]. The run has then failed.
 // Work that has not ended 10 s later loses its claim, and can overlap with the runs of other replicas.
 func WithTimeLimit(limit time.Duration) JobOption {
@@ -75,7 +87,7 @@ type Tick struct {
 	*Fence
 	// Time is the scheduled time, which identifies the tick.
 	Time time.Time
-	// Attempt counts from 1. Only [WithRepeat] causes further attempts.
+	// Attempt counts from 1. [WithRepeat] and [WithRetries] cause further attempts.
 	Attempt int
 }
 
@@ -124,10 +136,11 @@ type job struct {
 	timeLimit *time.Duration
 	grace     time.Duration
 
-	// since is the time from which ticks count if no run of this schedule is recorded.
-	since int64
-	// recordCreated is the create revision of the record's key.
-	recordCreated int64
+	retries    int
+	retryDelay time.Duration
+
+	// createdMs is the time from which ticks count before the first run.
+	createdMs int64
 	// warning is the last logged reason for which this replica runs nothing.
 	warning string
 	// hasProbed is set between the read that precedes a claim and the next decision.
@@ -150,6 +163,7 @@ type nextRun struct {
 }
 
 func (j *job) configure(spec string, options []JobOption) (err error) {
+	j.retryDelay = retryDelayDefault
 	for _, option := range options {
 		if option != nil {
 			option.applyToJob(j)
@@ -163,6 +177,10 @@ func (j *job) configure(spec string, options []JobOption) (err error) {
 		return store.Invalid("time limit must be greater than 0, omit it for no limit time_limit=%v", *j.timeLimit)
 	case j.grace < 0:
 		return store.Invalid("grace must not be negative grace=%v", j.grace)
+	case j.retries < 0:
+		return store.Invalid("retries must not be negative retries=%d", j.retries)
+	case j.retryDelay < 0 || j.retryDelay > retryDelayMax:
+		return store.Invalid("retry delay must be from 0 to 24 h retry_delay=%v", j.retryDelay)
 	case j.missed < MissedLatest || j.missed > MissedSkip:
 		return store.Invalid("missed ticks must be MissedLatest, MissedAll or MissedSkip missed=%d", j.missed)
 	}
@@ -273,17 +291,22 @@ func (j *job) checkClock(ctx context.Context, g *group) error {
 	return j.client.persist(ctx, j.name, &j.acceptance, check)
 }
 
-// readRecord returns the last run, or nil. A record that is new to this replica lets ticks count from now.
+// readRecord returns the last run, or nil.
 func (j *job) readRecord(g *group) (*runRecord, error) {
 	stored := g.view.Get(j.keys.last)
-	if stored.GetCreateRevision() != j.recordCreated {
-		j.recordCreated = stored.GetCreateRevision()
-		j.since = j.client.store.NowMs()
-	}
 	if stored == nil {
 		return nil, nil
 	}
 	return parseRunRecord(stored)
+}
+
+// readCreation reports whether the job has been created. A time from before a deletion of the record doesn't count.
+func (j *job) readCreation(g *group) (exists bool) {
+	record := g.view.Get(j.keys.last)
+	created := g.view.Get(j.keys.created)
+	var err error
+	j.createdMs, err = strconv.ParseInt(string(created.GetValue()), 10, 64)
+	return err == nil && record != nil && created.ModRevision >= record.CreateRevision
 }
 
 // claimOrWait sends the claim of a run that is due, or else waits for a change or for the next tick.
@@ -294,14 +317,15 @@ func (j *job) claimOrWait(ctx context.Context, g *group, last *runRecord, schedu
 	j.hasProbed = false
 
 	switch {
-	case g.view.Get(j.keys.last) == nil:
+	case last == nil && !j.readCreation(g):
 		// A claim that only required a missing record would repeat a tick after an operator has deleted it.
-		return g.tryClaim(ctx, when(absent(j.keys.last)).do(clientv3.OpPut(j.keys.last, noRecord)))
+		create := when(modifiedAt(j.keys.last, g.view.Get(j.keys.last).GetModRevision()))
+		created := clientv3.OpPut(j.keys.created, strconv.FormatInt(now, 10))
+		return g.tryClaim(ctx, create.do(clientv3.OpPut(j.keys.last, noRecord), created))
 	case scheduleInForce != j.schedule.String():
-		j.since = now
 		j.warn("job stands by until the replicas with another schedule have stopped",
 			"own", j.schedule.String(), "theirs", fmt.Sprintf("%.*s", shownCharsMax, scheduleInForce))
-	case last != nil && last.done() > now+store.SkewMaxMs:
+	case j.recordedDone(last) > now+store.SkewMaxMs:
 		j.warn("last tick of the job is in the future, check the clocks, or delete its record", "key", j.keys.last)
 	case g.view.Get(j.keys.runner) == nil:
 		j.warning = ""
@@ -335,32 +359,68 @@ func (j *job) warn(reason string, attributes ...any) {
 
 // nextRun returns the repetition of the last run, else an operator's request, else the next tick (J-4, J-13).
 func (j *job) nextRun(g *group, last *runRecord, now int64) (next nextRun, exists bool) {
-	request := g.view.Get(j.keys.requested)
+	request, requestedMs := j.request(g, now)
 	if request == nil && g.view.Get(j.keys.paused) != nil {
 		return nextRun{}, false
 	}
 
-	if j.repeats && last != nil {
-		if dueMs, isRepeated := last.repeatAt(now); isRepeated {
-			return nextRun{tickMs: last.TickMs, dueMs: dueMs, attempt: oneMore(last.Attempt), doneMs: last.DoneMs}, true
-		}
+	if dueMs, isRepeated := j.repeatAt(last, now); isRepeated {
+		return nextRun{tickMs: last.TickMs, dueMs: dueMs, attempt: oneMore(last.Attempt), doneMs: last.DoneMs}, true
 	}
 	if request != nil {
-		return nextRun{tickMs: now, dueMs: now, attempt: 1, doneMs: new(j.done(last)), request: request}, true
+		return nextRun{tickMs: requestedMs, dueMs: now, attempt: 1, doneMs: new(j.recordedDone(last)), request: request}, true
 	}
 	tick, exists := j.nextTick(last, now)
 	return nextRun{tickMs: tick, dueMs: tick, attempt: 1}, exists
 }
 
-// done returns the time up to which the ticks are done. A new schedule does not catch up on older ticks.
-func (j *job) done(last *runRecord) int64 {
-	switch {
-	case last == nil:
-		return j.since
-	case last.Schedule == j.schedule.String():
-		return last.done()
+// request returns the operator's request with the earliest tick, and that tick. An extra run has the current time.
+func (j *job) request(g *group, now int64) (request *mvccpb.KeyValue, tickMs int64) {
+	request = g.view.Get(j.keys.requested)
+	tickMs = now
+	for _, kv := range g.view.Below(j.keys.requestedTicks) {
+		requested, err := strconv.ParseInt(string(kv.Key[len(j.keys.requestedTicks):]), 10, 64)
+		if err == nil && (request == nil || requested < tickMs) {
+			request = kv
+			tickMs = requested
+		}
 	}
-	return max(last.done(), j.since)
+	return request, tickMs
+}
+
+// repeatAt returns when the tick of last runs again, given that its claim is gone (J-4).
+func (j *job) repeatAt(last *runRecord, now int64) (dueMs int64, isRepeated bool) {
+	switch {
+	case last == nil || !j.repeats && j.retries == 0:
+		return 0, false
+	case last.State == RunRunning:
+		return now, j.repeats
+	}
+	return last.retryAt(now)
+}
+
+// recordedDone returns the time of the last tick, whatever its schedule was, or else that of the job's creation (J-3).
+func (j *job) recordedDone(last *runRecord) int64 {
+	if last == nil {
+		return j.createdMs
+	}
+	return last.done()
+}
+
+// done returns the time up to which the ticks are done, by this replica's rules for the time zone.
+func (j *job) done(last *runRecord) int64 {
+	if offset := j.offsetIn(last); offset != nil {
+		return j.schedule.DoneAfter(last.done(), *offset)
+	}
+	return j.recordedDone(last)
+}
+
+// offsetIn returns the offset in a record, if it's that of this schedule's zone.
+func (j *job) offsetIn(record *runRecord) *int32 {
+	if record == nil || record.Schedule != j.schedule.String() {
+		return nil
+	}
+	return record.OffsetS
 }
 
 // nextTick returns the tick to run next, in the past or in the future (J-3).
@@ -383,6 +443,7 @@ func (j *job) recordOf(next nextRun, last *runRecord, modified, now int64) runRe
 	record := runRecord{
 		Schedule:  j.schedule.String(),
 		DoneMs:    next.doneMs,
+		OffsetS:   j.offsetIn(last),
 		TickMs:    next.tickMs,
 		Attempt:   next.attempt,
 		State:     RunRunning,
@@ -390,6 +451,7 @@ func (j *job) recordOf(next nextRun, last *runRecord, modified, now int64) runRe
 	}
 	isNewTick := next.attempt == 1 && next.request == nil
 	if isNewTick {
+		record.OffsetS = j.schedule.OffsetAt(next.tickMs)
 		record.Skipped = j.schedule.CountBetween(j.done(last), next.tickMs)
 		record.SkippedTotal = uint64(record.Skipped)
 	}
@@ -421,10 +483,13 @@ func (j *job) claim(g *group, last *runRecord, next nextRun) change {
 	txn = txn.do(putLeased(g.session, keys.runner, record.Runner), record.put(keys.last))
 	if last != nil {
 		txn = txn.do(last.archive(keys))
+	} else {
+		txn = txn.do(clientv3.OpDelete(keys.created))
 	}
 	if next.request != nil {
-		txn.when = append(txn.when, modifiedAt(keys.requested, next.request.ModRevision))
-		txn = txn.do(clientv3.OpDelete(keys.requested))
+		key := string(next.request.Key)
+		txn.when = append(txn.when, modifiedAt(key, next.request.ModRevision))
+		txn = txn.do(clientv3.OpDelete(key))
 	}
 	return txn
 }

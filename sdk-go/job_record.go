@@ -11,6 +11,7 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/folkmoot/folkmoot/sdk-go/internal/redaction"
 	"github.com/folkmoot/folkmoot/sdk-go/internal/store"
 )
 
@@ -24,10 +25,8 @@ const (
 	// noRecord is the value of a job's record before its first run.
 	noRecord = "null"
 
-	retryDelayFirstMs = 1000
-	// On a slow link every run seems to meet an outage. The retries must end, or a bug would hold up all later ticks.
-	retryDoublingsMax = 6
-	retryDelayMaxMs   = retryDelayFirstMs << retryDoublingsMax
+	// Clocks differ by less than futureMaxMs. A run that has ended further in the future was recorded with a wrong one.
+	futureMaxMs = 60_000
 )
 
 // RunState is the state of a [JobRun].
@@ -46,14 +45,14 @@ const (
 
 // JobRun is one run of a job. Its times come from the runner's clock.
 type JobRun struct {
-	// Tick is the scheduled time. For a run that an operator has requested, it is the time of the claim.
+	// Tick is the scheduled time. For an extra run that an operator has requested, it is the time of the claim.
 	Tick time.Time
 	// Attempt counts the attempts at this tick, from 1.
 	Attempt int
 	// Runner is the replica, as instance:pid.
 	Runner string
 	State  RunState
-	// Error is the first 1,000 characters of the work's error.
+	// Error is the first 1,000 characters of the work's error, with *** in place of secrets.
 	Error   string
 	Started time.Time
 	// Ended is zero unless the end was recorded.
@@ -91,20 +90,24 @@ func (c *Client) LastRun(ctx context.Context, name string) (*JobRun, error) {
 
 // jobKeys are the keys below the name of a job.
 type jobKeys struct {
-	last      string // the record of the last run
-	runner    string // the claim, on the lease of the runner
-	runs      string // prefix of the ring of earlier records
-	paused    string // exists while an operator has paused the job
-	requested string // exists from an operator's request for a run until its claim
+	last           string // the record of the last run
+	created        string // the time of the job's creation, until its first run
+	runner         string // the claim, on the lease of the runner
+	runs           string // prefix of the ring of earlier records
+	paused         string // exists while an operator has paused the job
+	requested      string // exists from an operator's request for a run until its claim
+	requestedTicks string // prefix of the requests for given ticks; each key ends with its tick
 }
 
 func keysOfJob(name string) jobKeys {
 	return jobKeys{
-		last:      name + "/last",
-		runner:    name + "/runner",
-		runs:      name + "/runs/",
-		paused:    name + "/paused",
-		requested: name + "/requested",
+		last:           name + "/last",
+		created:        name + "/created",
+		runner:         name + "/runner",
+		runs:           name + "/runs/",
+		paused:         name + "/paused",
+		requested:      name + "/requested",
+		requestedTicks: name + "/requested/",
 	}
 }
 
@@ -115,13 +118,15 @@ type runRecord struct {
 	Number uint64 `json:"number"`
 	// DoneMs is set for a requested run: the time up to which the schedule's ticks were done before it.
 	DoneMs *int64 `json:"done_ms,omitempty"`
+	// OffsetS is the seconds by which the runner took the schedule's zone to be ahead of UTC, at the time of done.
+	OffsetS *int32 `json:"offset_s,omitempty"`
 	// Failing holds the failures before this run.
 	Failing *failureStreak `json:"failing,omitempty"`
 	// SkippedTotal is the sum of Skipped over all runs of the job.
 	SkippedTotal uint64 `json:"skipped_total"`
 	// Overruns holds the overruns before this run, unless the job has recovered from them.
 	Overruns *overrunStreak `json:"overruns,omitempty"`
-	// RetryMs is set for a run that has failed during an outage: the time from which its tick may run again.
+	// RetryMs is set for a failed run that is retried: the time from which its tick may run again.
 	RetryMs *int64 `json:"retry_ms,omitempty"`
 	// IsStopped distinguishes an orderly stop of the replica from a crash.
 	IsStopped bool     `json:"is_stopped,omitempty"`
@@ -190,26 +195,17 @@ func (r runRecord) ended(failure error, nowMs int64) runRecord {
 	r.State = RunSucceeded
 	if failure != nil {
 		r.State = RunFailed
-		r.Error = new(fmt.Sprintf("%.*s", errorCharsMax, failure))
+		r.Error = new(fmt.Sprintf("%.*s", errorCharsMax, redaction.Redact(failure.Error())))
 	}
 	return r
 }
 
-// withRetry lets the tick of an ended run start again after a delay, unless its attempts are used up.
-func (r runRecord) withRetry() runRecord {
-	if doublings := max(r.Attempt, 1) - 1; doublings <= retryDoublingsMax {
-		r.RetryMs = new(*r.EndedMs + retryDelayFirstMs<<doublings)
-	}
-	return r
-}
-
-// repeatAt returns when a job with [WithRepeat] runs this tick again, given that its claim is gone (J-4).
-func (r runRecord) repeatAt(nowMs int64) (dueMs int64, isRepeated bool) {
+// retryAt returns when the tick of a failed run may run again (J-4).
+func (r runRecord) retryAt(nowMs int64) (dueMs int64, isRetried bool) {
 	switch {
 	case r.State != RunFailed || r.RetryMs == nil:
-		return nowMs, r.State == RunRunning
-	case *r.RetryMs > nowMs+retryDelayMaxMs:
-		// No runner waits that long, so the time comes from a wrong clock.
+		return 0, false
+	case r.EndedMs == nil || *r.EndedMs > nowMs+futureMaxMs:
 		return nowMs, true
 	}
 	return *r.RetryMs, true

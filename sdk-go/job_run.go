@@ -16,6 +16,14 @@ const (
 	stopMax = 10 * time.Second
 	// recordWait is the longest time for which a replica that stops waits for the record of its last run.
 	recordWait = 2 * time.Second
+
+	// On a slow link every run seems to meet an outage. The retries must end, or a bug would hold up all later ticks.
+	outageRetries = 7
+
+	retryDelayDefault = time.Second
+	retryDelayMax     = 24 * time.Hour
+	// retryDelayDoublesUpTo is the delay at which the doubling ends.
+	retryDelayDoublesUpTo = 5 * time.Minute
 )
 
 // run does the work of a claimed tick, and records its end. After an error, the caller's session ends the claim.
@@ -55,21 +63,36 @@ func (j *job) run(ctx context.Context, claim *Fence, record runRecord) error {
 // conclude returns the record of a run whose work has returned failure, which may be nil.
 func (j *job) conclude(ctx context.Context, claim *Fence, record runRecord, failure error) runRecord {
 	record = record.ended(failure, j.client.store.NowMs())
-	if failure == nil || !j.repeats {
+	if failure == nil {
 		return record
 	}
 
+	// A longer outage would have interrupted the run, and the tick would run again.
+	mayOutlast := j.repeats && record.Attempt <= outageRetries
+	if int64(record.Attempt) <= int64(j.retries) || mayOutlast && j.hasMetOutage(ctx, claim, failure) {
+		record.RetryMs = new(*record.EndedMs + j.delayAfter(record.Attempt).Milliseconds())
+	}
+	return record
+}
+
+// delayAfter returns the delay before the retry of the attempt with this number.
+func (j *job) delayAfter(attempt uint32) time.Duration {
+	delay := j.retryDelay
+	for ; attempt > 1 && 0 < delay && delay < retryDelayDoublesUpTo; attempt-- {
+		delay = min(2*delay, retryDelayDoublesUpTo)
+	}
+	return delay
+}
+
+// hasMetOutage reports whether an outage can explain the failure of the latest run.
+func (j *job) hasMetOutage(ctx context.Context, claim *Fence, failure error) bool {
 	if !isExplainedByOutage(failure, j.runStarted) {
 		// The work may have given up early, or have used a client that this one can't see. A write that changes nothing
 		// reveals an outage that still lasts.
 		never := createdAt(j.keys.runner, -1)
 		_, _ = when(never).do(putLeased(claim.session, j.keys.runner, "")).commitInTime(ctx, claim.session)
 	}
-	// A longer outage would have interrupted the run, and the tick would run again.
-	if isExplainedByOutage(failure, j.runStarted) {
-		return record.withRetry()
-	}
-	return record
+	return isExplainedByOutage(failure, j.runStarted)
 }
 
 // superviseWork calls the work, beside the goroutines that watch its duration.
@@ -139,7 +162,7 @@ func (j *job) recordStop(ctx context.Context, claim *Fence, record runRecord) er
 func (j *job) recordEnd(ctx context.Context, claim *Fence, record runRecord) error {
 	logger := j.logger.With("tick_ms", record.TickMs)
 	if record.RetryMs != nil && record.Error != nil {
-		logger.Warn("job failed during an outage, the tick will run again", "error", *record.Error)
+		logger.Warn("job failed, the tick will run again", "error", *record.Error)
 	} else if record.Error != nil {
 		logger.Error("job failed", "error", *record.Error)
 	}

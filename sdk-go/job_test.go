@@ -4,10 +4,12 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"maps"
 	"math/rand/v2"
 	"net"
 	"os"
 	"reflect"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -33,10 +35,10 @@ func TestJ3_TheOptionSelectsAmongMissedTicks(t *testing.T) {
 		{MissedLatest, "60s", 30_000, 9},
 		{MissedSkip, "60s", 10_001, 10},
 		{MissedSkip, "60s", 10_000, 9},
-		{MissedAll, "1s", 30_000, 10},
+		{MissedAll, "1s", 30_000, 2},
 	} {
 		now := 9*minute + test.lateMs
-		j := job{schedule: eachMinute, missed: test.missed, since: now}
+		j := job{schedule: eachMinute, missed: test.missed, createdMs: now}
 		if tick, _ := j.nextTick(&runRecord{Schedule: test.recorded, TickMs: minute}, now); tick != test.minute*minute {
 			t.Errorf("%+v: got %d", test, tick)
 		}
@@ -66,6 +68,38 @@ func TestJ14_SkippedTicksAreRecordedAsInRust(t *testing.T) {
 			}
 			last = &wanted
 		}
+	}
+}
+
+func TestJ14_AfterAChangeEachTickOfTheNewScheduleRunsOrIsCounted(t *testing.T) {
+	const minute = 60_000
+	dice := rand.New(rand.NewPCG(1, 0))
+	periods := map[string]int64{"1m": 1, "0 * * * * *": 1, "*/2 * * * *": 2, "0 0/5 * * * *": 5, "7m": 7}
+	texts := slices.Sorted(maps.Keys(periods))
+	var last *runRecord
+	var now, done int64
+	for range 1000 {
+		text := texts[dice.IntN(len(texts))]
+		ticks, _ := schedule.Parse(text, "", 0)
+		j := job{schedule: ticks, missed: MissedTicks(dice.IntN(3))}
+		now += dice.Int64N(15 * minute)
+		tick, _ := j.nextTick(last, now)
+		now = max(now, tick)
+		last = new(j.recordOf(nextRun{tickMs: tick, attempt: 1}, last, 0, now))
+
+		period := periods[text] * minute
+		between := tick/period - done/period - 1
+		if int64(last.Skipped) != between || j.missed == MissedAll && between != 0 {
+			t.Fatalf("%d ticks lie between %d and %+v", between, done, last)
+		}
+		done = tick
+	}
+}
+
+func TestC21_AnErrorIsStoredWithoutItsPassword(t *testing.T) {
+	stored := runRecord{}.ended(errors.New("cannot connect to postgres://app:hunter2@db/shop"), 0)
+	if *stored.Error != "cannot connect to postgres://***@db/shop" {
+		t.Error(*stored.Error)
 	}
 }
 

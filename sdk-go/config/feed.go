@@ -293,6 +293,7 @@ func readLayer(namespace string, view *store.View, reader *identity) (status, it
 			items.apply(changes)
 			s.isSelected = true
 			s.release = newest.Rollout.Release
+			s.isMainNewer = newest.Release > s.release && newest.Release != newest.Stable
 		}
 	}
 

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/folkmoot/folkmoot/sdk-go/internal/items"
+	"github.com/folkmoot/folkmoot/sdk-go/internal/redaction"
 	"github.com/folkmoot/folkmoot/sdk-go/internal/store"
 )
 
@@ -106,6 +107,7 @@ func (l *loader[T]) load(ctx context.Context, stored content, source Source, old
 		return nil, stored.fault(store.InvalidConfig, namespace, err)
 	}
 
+	redaction.Remember(namedSecrets(tree)...)
 	value, unused, err := convert(l.base, tree, alternative)
 	if err != nil {
 		return nil, stored.fault(store.InvalidConfig, l.name, err)

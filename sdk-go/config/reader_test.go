@@ -144,6 +144,20 @@ func TestCF8_ARolloutReachesOnlyItsReaders(t *testing.T) {
 	equal(t, selected.Current().Size, 0)
 }
 
+func TestCF8_AReaderInARolloutStopsALaterReleaseForAll(t *testing.T) {
+	w := newWorld(t)
+	w.run("config set shop size 1")
+	w.run("config set shop other 1 --label id=a")
+	reader := w.watch("a", WithOnChange(refuseBadSize))
+
+	w.run("config set shop size", fmt.Sprint(badSize))
+	awaitEvent(t, reader, Rejected)
+	w.eventually("the failure of the release for all", func() bool {
+		state, err := store.Of(w.client).Get(w.Context(), "config/shop/head.state")
+		return err == nil && readFindings(firstOf(state.Kvs)).hasFailure()
+	})
+}
+
 func TestCF24_ASecretWaitsForItsKeyAndIsInNoCacheOrReport(t *testing.T) {
 	w := newWorld(t)
 	const secret = "hunter2-canary"

@@ -3,8 +3,10 @@ package config
 import (
 	"errors"
 	"fmt"
+	"regexp"
 	"strings"
 
+	"github.com/folkmoot/folkmoot/sdk-go/internal/redaction"
 	"github.com/folkmoot/folkmoot/sdk-go/internal/store"
 )
 
@@ -23,7 +25,7 @@ func (e *applicationError) Error() string { return fmt.Sprintf("%s: %v", e.step,
 func reasonForStore(err error, hasSecrets bool) string {
 	failed, isFromApplication := errors.AsType[*applicationError](err)
 	if !isFromApplication || !hasSecrets {
-		return messageOf(err)
+		return redaction.Redact(messageOf(err))
 	}
 
 	summary := failed.step + "; the details may contain a secret, see the application's log"
@@ -34,6 +36,28 @@ func reasonForStore(err error, hasSecrets bool) string {
 		summary += fmt.Sprintf(" path=%q", path)
 	}
 	return summary
+}
+
+var (
+	nonLetters = regexp.MustCompile(`[^A-Za-z]+`)
+	secretName = regexp.MustCompile(`(?i:password|passwd|secret|token|(?:api|access|secret|private)key)$`)
+)
+
+// namedSecrets returns the texts of a configuration that are named like secrets, which may not be encrypted (C-21).
+func namedSecrets(tree any) (secrets []string) {
+	list, _ := tree.([]any)
+	for _, element := range list {
+		secrets = append(secrets, namedSecrets(element)...)
+	}
+
+	object, _ := tree.(map[string]any)
+	for name, value := range object {
+		if text, isText := value.(string); isText && secretName.MatchString(nonLetters.ReplaceAllString(name, "")) {
+			secrets = append(secrets, text)
+		}
+		secrets = append(secrets, namedSecrets(value)...)
+	}
+	return secrets
 }
 
 // fault adds the namespace and the revision to the cause of a rejection.

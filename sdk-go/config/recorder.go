@@ -95,10 +95,21 @@ func (r *reporter) recordSuccess(ctx context.Context, now progress, isFirst bool
 	return pause
 }
 
-// record applies the rules to one state key. It does nothing if the head has changed, which the reader is about to
-// receive.
+// record stores an outcome for the reader's release. In a rollout, a rejection also stops a later release for all
+// readers, which is the likely cause.
 func (r *reporter) record(ctx context.Context, now progress, s status) error {
-	key := s.stateKey()
+	if s.isMainNewer && now.outcome == outcomeRejected {
+		if err := r.recordOn(ctx, keyOf(s.namespace, stateName), now, s); err != nil {
+			return err
+		}
+	}
+	return r.recordOn(ctx, s.stateKey(), now, s)
+}
+
+// recordOn applies the rules to one state key. It does nothing if the head has changed, which the reader is about to
+// receive.
+func (r *reporter) recordOn(ctx context.Context, key string, now progress, s status) error {
+	isOwnKey := key == s.stateKey()
 	for range recordAttemptsMax {
 		conditions := []clientv3.Cmp{
 			clientv3.Compare(clientv3.ModRevision(keyOf(s.namespace, headName)), "=", s.headRevision),
@@ -111,12 +122,15 @@ func (r *reporter) record(ctx context.Context, now progress, s status) error {
 		conditions = append(conditions, clientv3.Compare(clientv3.ModRevision(key), "=", kv.GetModRevision()))
 
 		found := readFindings(kv)
-		known := evidence{Outcome: now.outcome, IsLeaving: now.isLeaving, IsRollout: s.isSelected}
+		known := evidence{Outcome: now.outcome, IsLeaving: now.isLeaving, IsRollout: s.isSelected && isOwnKey}
 		known.HasCheck = r.restart != nil
 		known.NeedsCheck = found.NeedsCheck
-		known.State = storedState(kv, s.headRevision, s.state == stateStable)
+		known.State = storedState(kv, s.headRevision, s.state == stateStable && isOwnKey)
 		if found.hasFailureOf(now.version) {
 			known.State = stateFailed
+		}
+		if !isOwnKey && known.State != statePending {
+			return nil
 		}
 		if now.outcome == outcomeAccepted {
 			if known.IsAwaited, err = r.isAwaited(ctx, s, found, known.State); err != nil {

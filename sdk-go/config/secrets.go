@@ -16,6 +16,7 @@ import (
 	"filippo.io/age"
 
 	"github.com/folkmoot/folkmoot/sdk-go/internal/items"
+	"github.com/folkmoot/folkmoot/sdk-go/internal/redaction"
 	"github.com/folkmoot/folkmoot/sdk-go/internal/textfile"
 )
 
@@ -111,6 +112,7 @@ func decrypt(namespace, ciphertext string, keys []age.Identity) (items.Scalar, e
 	if !isOwn {
 		return items.Scalar{}, errOtherNamespace
 	}
+	redaction.Remember(value)
 	return items.Scalar{Text: value, IsLiteral: strings.HasPrefix(ciphertext, literalPrefix)}, nil
 }
 

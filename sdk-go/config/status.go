@@ -67,7 +67,9 @@ type status struct {
 	namespace  string
 	rollout    *rollout
 	isSelected bool
-	release    int64
+	// isMainNewer is set if the reader is in a rollout, and a release for all readers has followed that.
+	isMainNewer bool
+	release     int64
 	// state is stable after a plain put, which has no release to fall back to.
 	state releaseState
 	// fallback is the stable release if that is another one, and else 0.

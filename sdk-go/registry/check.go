@@ -12,7 +12,7 @@ const cancelledCheckWait = 500 * time.Millisecond
 
 // Check returns the health of an instance, and a reason unless it is [Up]. It must return when ctx ends.
 //
-// Every reader of the service sees the reason, so it must not contain a secret. It is cut to one line of 120 bytes.
+// Every reader of the service sees the reason, so known secrets are masked. It is cut to one line of 120 bytes.
 type Check func(ctx context.Context) (health Health, reason string)
 
 // checker runs a Check, one call at a time.

@@ -226,6 +226,9 @@ func runJob(ctx context.Context, c *call) (any, error) {
 	if c.flag("repeat") {
 		options = append(options, folkmoot.WithRepeat())
 	}
+	if c.has("retries") {
+		options = append(options, folkmoot.WithRetries(int(c.number("retries"))), folkmoot.WithRetryDelay(c.duration("retry_delay")))
+	}
 	if c.has("time_limit") {
 		options = append(options, folkmoot.WithTimeLimit(c.duration("time_limit")))
 	}

@@ -7,6 +7,8 @@ import (
 	"time"
 	"unicode"
 	"unicode/utf8"
+
+	"github.com/folkmoot/folkmoot/sdk-go/internal/redaction"
 )
 
 const (
@@ -84,7 +86,7 @@ func (r *Runner[Health]) AwaitOpenCall(ctx context.Context) bool {
 // OneLine cuts a reason to one line of 120 bytes.
 func OneLine(text string) string {
 	var line strings.Builder
-	for _, letter := range strings.TrimSpace(text) {
+	for _, letter := range strings.TrimSpace(redaction.Redact(text)) {
 		if disturbsLine(letter) {
 			letter = ' '
 		}

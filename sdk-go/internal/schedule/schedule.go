@@ -11,7 +11,12 @@ import (
 	"time"
 )
 
-const msPerSecond = 1000
+const (
+	msPerSecond = 1000
+	// No two clocks on earth differ by more than shiftSecondsMax.
+	shiftSecondsMax          = 26 * secondsPerHour
+	allHours        valueSet = 1<<24 - 1
+)
 
 // cronTicksCountedMax bounds the ticks of a cron expression that are counted one by one, while a claim waits.
 const cronTicksCountedMax = 1000
@@ -94,6 +99,30 @@ func (s *Schedule) CountBetween(after, before int64) uint32 {
 		tick, exists = s.After(tick)
 	}
 	return count
+}
+
+// OffsetAt returns the seconds by which the local clock is ahead of UTC at ms, or nil if the schedule is in UTC.
+func (s *Schedule) OffsetAt(ms int64) *int32 {
+	if s.cron == nil || s.cron.zone == time.UTC {
+		return nil
+	}
+	_, offset := time.UnixMilli(ms).In(s.cron.zone).Zone()
+	return new(int32(offset))
+}
+
+// DoneAfter returns the time up to which the ticks are done after a replica has run tick, at which it took the zone's
+// offset for theirOffset. If its rules for the zone differ, that local time may still lie ahead (J-6).
+func (s *Schedule) DoneAfter(tick int64, theirOffset int32) int64 {
+	ownOffset := s.OffsetAt(tick)
+	if ownOffset == nil {
+		return tick
+	}
+
+	shift := min(max(int64(theirOffset)-int64(*ownOffset), 0), shiftSecondsMax)
+	if hasSameTicks := shift%secondsPerHour == 0 && s.cron.hours == allHours; hasSameTicks {
+		return tick
+	}
+	return max(tick, tick+shift*msPerSecond)
 }
 
 // String returns the text that replicas compare. It must not change between versions.

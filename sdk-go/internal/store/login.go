@@ -11,6 +11,8 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/metadata"
+
+	"github.com/folkmoot/folkmoot/sdk-go/internal/redaction"
 )
 
 const (
@@ -139,6 +141,7 @@ func (s *Store) authenticate(ctx context.Context, password string) error {
 		return s.login.refusal
 	}
 
+	redaction.Remember(password)
 	var headers metadata.MD
 	var response pb.AuthenticateResponse
 	request := call{method: pb.Auth_Authenticate_FullMethodName, isLogin: true, options: []grpc.CallOption{grpc.Header(&headers)}}
