@@ -90,7 +90,8 @@ def keys(a: Args) -> Keys:
 
 
 def times(a: Args) -> Args:
-    return {name: a[name] for name in ("ttl", "timeout", "retry_delay", "max_attempts") if name in a}
+    names = "ttl", "timeout", "retry_delay", "max_attempts", "time_limit", "grace"
+    return {name: a[name] for name in names if name in a}
 
 
 def compare(one: Args) -> Compare:
@@ -356,6 +357,10 @@ async def shared(actor: Actor, client: folkmoot.Client, op: str, a: Args) -> Any
         await message.txn().put(f"{key}{text(message.value)}/{message.attempt}", "").commit()
         if message.value == b"boom":
             raise Boom("boom")
+        if message.value == b"bad":
+            await message.reject(message.id)
+        if message.value == b"hang":
+            await message.lost()
 
     async def body(tx: folkmoot.Stm) -> Args:
         prefix = a.get("prefix", "")
@@ -366,9 +371,8 @@ async def shared(actor: Actor, client: folkmoot.Client, op: str, a: Args) -> Any
         return {"value": int(await tx.get(f"{prefix}0") or 0)}
 
     if op == "client.every":
-        options = {
-            one: a[one] for one in ("time_zone", "missed", "repeat", "ttl", "time_limit") if a.get(one)
-        }
+        names = "time_zone", "missed", "repeat", "ttl", "time_limit", "retries", "retry_delay"
+        options = {one: a[one] for one in names if a.get(one)}
         await client.every(name, a.get("schedule", ""), job, **options)
     if op == "client.keep_leading":
         await client.lead(name, keep_writing)

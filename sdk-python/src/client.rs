@@ -31,17 +31,19 @@ fn acquire_options((value, ttl, timeout): AcquireTuple) -> PyResult<bridge::Acqu
     Ok(bridge::AcquireOptions { value: value.into(), ttl: durations(ttl)?, timeout: durations(timeout)? })
 }
 
-/// TTL, timeout, first delay and most attempts.
-type ReceiveTuple = (Option<f64>, Option<f64>, Option<f64>, Option<u32>);
+/// TTL, timeout, first delay, most attempts, time limit and grace.
+type ReceiveTuple = (Option<f64>, Option<f64>, Option<f64>, Option<u32>, Option<f64>, Option<f64>);
 
 fn receive_options(
-    (ttl, timeout, retry_delay, max_attempts): ReceiveTuple,
+    (ttl, timeout, retry_delay, max_attempts, time_limit, grace): ReceiveTuple,
 ) -> PyResult<bridge::ReceiveOptions> {
     Ok(bridge::ReceiveOptions {
         ttl: durations(ttl)?,
         timeout: durations(timeout)?,
         retry_delay: durations(retry_delay)?,
         max_attempts,
+        time_limit: durations(time_limit)?,
+        grace: durations(grace)?,
     })
 }
 
@@ -257,6 +259,8 @@ calls! { Client {
         ttl: Option<f64>,
         time_limit: Option<f64>,
         grace: Option<f64>,
+        retries: u32,
+        retry_delay: Option<f64>,
     ) -> PyResult<Claims> {
         use bridge::MissedTicks::{All, Latest, Skip};
         let missed = named("missed", missed, &[("latest", Latest), ("all", All), ("skip", Skip)])?;
@@ -267,6 +271,8 @@ calls! { Client {
             ttl: durations(ttl)?,
             time_limit: durations(time_limit)?,
             grace: durations(grace)?,
+            retries,
+            retry_delay: durations(retry_delay)?,
         };
         Ok(self.0.job(name, schedule, options).raise(py)?.into())
     }

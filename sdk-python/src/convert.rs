@@ -106,7 +106,7 @@ record! {
     }
     HashKv { header, hash, compact_revision }
     Leader { key, value, token, revision }
-    ClaimInfo { time_ms, index, attempt, value }
+    ClaimInfo { time_ms, index, attempt, id, value }
     ViewSnapshot { revision, stale, kvs }
 }
 

@@ -76,6 +76,10 @@ calls! { Held {
         start(py, crate::trace::start_now(py, || self.0.finish(error))?)
     }
 
+    fn reject(&self, py: Python<'_>, reason: String) -> PyResult<Pending> {
+        start(py, crate::trace::start_now(py, || self.0.reject(reason))?)
+    }
+
     fn info(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
         self.0.info().raise(py)?.to_py(py)
     }

@@ -333,7 +333,7 @@ async def test_q_6_no_shutdown_acknowledges_unfinished_work(
 
     await client.enqueue("q", "x")
     others = asyncio.all_tasks()
-    recipe = asyncio.create_task(client.consume("q", work, retry_delay=0))
+    recipe = asyncio.create_task(client.consume("q", work, retry_delay=0, grace=0))
     await started.wait()
     for task in asyncio.all_tasks() - others if cancels_all else [recipe]:
         task.cancel()

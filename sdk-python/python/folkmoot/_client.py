@@ -400,6 +400,8 @@ class Client(ClientBase):
         ttl: float | None = None,
         time_limit: float | None = None,
         grace: float | None = None,
+        retries: int = 0,
+        retry_delay: float | None = None,
     ) -> NoReturn:
         """Run ``work`` once for each tick among all replicas, until cancelled or the client is closed.
 
@@ -414,9 +416,13 @@ class Client(ClientBase):
         :param time_limit: seconds after which a run is stopped as after a loss, and recorded as failed.
         :param grace: seconds for which a running tick may continue when this call is cancelled or
             interrupted. With a grace, blocking work runs in a thread of its own.
+        :param retries: how often a failed tick runs again. Later ticks wait for these retries.
+        :param retry_delay: seconds before the first retry, 1 by default. The delay doubles up to 5 minutes.
         """
         enc.function(work, "work")
-        claims = self._job(name, schedule, time_zone, missed, repeat, ttl, time_limit, grace)
+        claims = self._job(
+            name, schedule, time_zone, missed, repeat, ttl, time_limit, grace, retries, retry_delay
+        )
 
         async def run_tick(tick: Tick) -> None:
             with _tracing.spans.tick(name, tick.time_ms, tick.attempt, tick.check):
@@ -508,9 +514,9 @@ class Client(ClientBase):
             await settle(held.finish(None))
             return result
 
-    async def enqueue(self, name: str, value: Text) -> None:
-        """Append a message to a queue. Raises ``Ambiguous`` if the response is lost."""
-        await settle(self._native.enqueue(enc.text(name, "name"), enc.data(value, "value")))
+    async def enqueue(self, name: str, value: Text) -> str:
+        """Append a message to a queue, and return its id. Raises ``Ambiguous`` if the response is lost."""
+        return await settle(self._native.enqueue(enc.text(name, "name"), enc.data(value, "value")))
 
     async def consume(
         self,
@@ -520,16 +526,22 @@ class Client(ClientBase):
         ttl: float | None = None,
         retry_delay: float | None = None,
         max_attempts: int | None = None,
+        time_limit: float | None = None,
+        grace: float | None = None,
     ) -> NoReturn:
         """Run ``work`` for one message after the other, until cancelled or the client is closed.
 
         If ``work`` returns, the message is acknowledged. An exception is logged and recorded, and the message
-        is delivered again. The options are those of ``receive``.
+        is delivered again, unless ``work`` has called ``message.reject``. The other options are those of
+        ``receive``.
+
+        :param time_limit: seconds after which ``work`` is stopped as after a loss, and has failed.
+        :param grace: seconds for which ``work`` may continue when this call is cancelled or interrupted, 10
+            by default. Unless it is 0, blocking work runs in a thread of its own.
         """
         enc.function(work, "work")
-        options = receive_options(ttl, None, retry_delay, max_attempts)
-        claims = self._native.consumer(enc.text(name, "name"), options)
-        await for_each_claim(claims, Message, work, self._stops, needs_threads=False)
+        claims = self._consumer(name, ttl, retry_delay, max_attempts, time_limit, grace)
+        await for_each_claim(claims, Message, work, self._stops, needs_threads=grace != 0)
 
     def receive(
         self,
@@ -546,7 +558,7 @@ class Client(ClientBase):
 
         :param retry_delay: seconds until a message that was not acknowledged returns, 1 by default. The delay
             doubles with each attempt, up to 5 minutes.
-        :param max_attempts: deliveries after which a message becomes a dead letter, 25 by default.
+        :param max_attempts: failed attempts after which a message becomes a dead letter, 25 by default.
         """
         name = enc.text(name, "name")
         options = receive_options(ttl, timeout, retry_delay, max_attempts)

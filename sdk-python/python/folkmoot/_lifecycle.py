@@ -18,7 +18,7 @@ from ._client import Client
 from ._config import TypedConfig
 from ._encode import Text
 from ._errors import FolkmootError
-from ._recipes import Tick
+from ._recipes import Message, Tick
 from ._registry import HealthCheck, Registration, Registry
 from ._requests import acquire_options, outward_address
 from ._scope import blocking
@@ -31,6 +31,7 @@ log = logging.getLogger("folkmoot")
 T = TypeVar("T")
 LeaderWork = TypeVar("LeaderWork", bound=Callable[[Leadership], Awaitable[object]])
 JobWork = TypeVar("JobWork", bound=Callable[[Tick], Awaitable[object]])
+MessageWork = TypeVar("MessageWork", bound=Callable[[Message], Awaitable[object]])
 
 RESTART_DELAY = 1.0
 """Seconds before a leader or job that has ended starts again."""
@@ -44,7 +45,7 @@ WILDCARD_FAMILIES = {"0.0.0.0": socket.AF_INET, "::": socket.AF_UNSPEC}
 
 @dataclass(eq=False)
 class _Recipe:
-    """A declared leader or job."""
+    """A declared leader, job or consumer."""
 
     name: str
     run: Callable[[], Awaitable[object]]
@@ -169,6 +170,8 @@ class Lifecycle(Generic[T]):
         ttl: float | None = None,
         time_limit: float | None = None,
         grace: float | None = None,
+        retries: int = 0,
+        retry_delay: float | None = None,
     ) -> Callable[[JobWork], JobWork]:
         """Declare a function that runs once for each tick, in one worker of all instances.
 
@@ -181,6 +184,8 @@ class Lifecycle(Generic[T]):
             "ttl": ttl,
             "time_limit": time_limit,
             "grace": self._grace if grace is None else enc.seconds(grace, "grace"),
+            "retries": retries,
+            "retry_delay": retry_delay,
         }
 
         def declare(function: JobWork) -> JobWork:
@@ -191,6 +196,40 @@ class Lifecycle(Generic[T]):
 
             self._declare(_Recipe(name, run, options["grace"], is_leader=False))
             self._validations.append(lambda: self.client._job(name, schedule, **options))
+            return function
+
+        return declare
+
+    def consume(
+        self,
+        name: str,
+        *,
+        ttl: float | None = None,
+        retry_delay: float | None = None,
+        max_attempts: int | None = None,
+        time_limit: float | None = None,
+        grace: float | None = None,
+    ) -> Callable[[MessageWork], MessageWork]:
+        """Declare a function that each worker runs for one message of a queue after the other.
+
+        The options are those of ``Client.consume``, but ``grace`` defaults to the lifecycle's.
+        """
+        options: dict[str, Any] = {
+            "ttl": ttl,
+            "retry_delay": retry_delay,
+            "max_attempts": max_attempts,
+            "time_limit": time_limit,
+            "grace": self._grace if grace is None else enc.seconds(grace, "grace"),
+        }
+
+        def declare(function: MessageWork) -> MessageWork:
+            work = as_work(function)
+
+            async def run() -> None:
+                await self.client.consume(name, work, **options)
+
+            self._declare(_Recipe(name, run, options["grace"], is_leader=False))
+            self._validations.append(lambda: self.client._consumer(name, **options))
             return function
 
         return declare

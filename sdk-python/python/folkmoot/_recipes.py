@@ -15,7 +15,7 @@ class Claim(Exclusive):
     """A held resource that stands for a piece of work."""
 
     def __init__(self, held: native.Held) -> None:
-        self._time_ms, self._index, self._attempt, self._value = held.info()
+        self._time_ms, self._index, self._attempt, self._id, self._value = held.info()
         super().__init__(held)
 
 
@@ -46,6 +46,11 @@ class Message(Claim):
     """A received message. If ``async with`` ends without ``ack()``, it is delivered again."""
 
     @property
+    def id(self) -> str:
+        """The id that ``enqueue`` has returned."""
+        return self._id
+
+    @property
     def value(self) -> bytes:
         """The content of the message."""
         return self._value
@@ -58,6 +63,10 @@ class Message(Claim):
     async def ack(self) -> None:
         """Remove the message from the queue. Raises ``NotHeld`` after a loss."""
         await settle(self._native.finish(None))
+
+    async def reject(self, reason: str) -> None:
+        """Make the message a dead letter at once, with ``reason`` as its error. Fails as ``ack`` does."""
+        await settle(self._native.reject(enc.text(reason, "reason")))
 
     async def release(self) -> bool:
         """Give the message back for another delivery, and return whether it was still held."""

@@ -163,6 +163,8 @@ class ClientBase:
         ttl: object,
         time_limit: object,
         grace: object,
+        retries: object,
+        retry_delay: object,
     ) -> native.Claims:
         return self._native.job(
             enc.text(name, "name"),
@@ -173,7 +175,21 @@ class ClientBase:
             enc.optional_seconds(ttl, "ttl", zero=False),
             enc.optional_seconds(time_limit, "time_limit", zero=False),
             enc.optional_seconds(grace, "grace"),
+            enc.u32(retries, "retries"),
+            enc.optional_seconds(retry_delay, "retry_delay"),
         )
+
+    def _consumer(
+        self,
+        name: object,
+        ttl: object,
+        retry_delay: object,
+        max_attempts: object,
+        time_limit: object,
+        grace: object,
+    ) -> native.Claims:
+        options = receive_options(ttl, None, retry_delay, max_attempts, time_limit, grace)
+        return self._native.consumer(enc.text(name, "name"), options)
 
     def _verify(self) -> Call[None]:
         return Call(self._native.verify(), same)
@@ -385,7 +401,12 @@ def acquire_options(value: bytes, ttl: object, timeout: object) -> native.Acquir
 
 
 def receive_options(
-    ttl: object, timeout: object, retry_delay: object, max_attempts: object
+    ttl: object,
+    timeout: object,
+    retry_delay: object,
+    max_attempts: object,
+    time_limit: object = None,
+    grace: object = None,
 ) -> native.ReceiveTuple:
     """Validate the options of a receiver or consumer."""
     return (
@@ -393,6 +414,8 @@ def receive_options(
         enc.optional_seconds(timeout, "timeout"),
         enc.optional_seconds(retry_delay, "retry_delay"),
         None if max_attempts is None else enc.u32(max_attempts, "max_attempts"),
+        enc.optional_seconds(time_limit, "time_limit", zero=False),
+        enc.optional_seconds(grace, "grace"),
     )
 
 

@@ -16,7 +16,7 @@ class Claim(Exclusive):
     """A held resource that stands for a piece of work."""
 
     def __init__(self, held: native.Held) -> None:
-        self._time_ms, self._index, self._attempt, self._value = held.info()
+        self._time_ms, self._index, self._attempt, self._id, self._value = held.info()
         super().__init__(held)
 
 
@@ -47,6 +47,11 @@ class Message(Claim):
     """A received message. If ``with`` ends without ``ack()``, it is delivered again."""
 
     @property
+    def id(self) -> str:
+        """The id that ``enqueue`` has returned."""
+        return self._id
+
+    @property
     def value(self) -> bytes:
         """The content of the message."""
         return self._value
@@ -59,6 +64,10 @@ class Message(Claim):
     def ack(self) -> None:
         """Remove the message from the queue. Raises ``NotHeld`` after a loss."""
         settle(self._native.finish(None))
+
+    def reject(self, reason: str) -> None:
+        """Make the message a dead letter at once, with ``reason`` as its error. Fails as ``ack`` does."""
+        settle(self._native.reject(enc.text(reason, "reason")))
 
     def release(self) -> bool:
         """Give the message back for another delivery, and return whether it was still held."""
