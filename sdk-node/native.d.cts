@@ -87,7 +87,7 @@ export declare class Client {
   releaseBarrier(name: string, cancel?: number | undefined | null): Promise<boolean>
   waitBarrier(name: string, timeout?: number | undefined | null, cancel?: number | undefined | null): Promise<undefined>
   enterBarrier(name: string, count: number, options: AcquireIn, cancel?: number | undefined | null): Promise<Held>
-  enqueue(name: string, value: Buffer, cancel?: number | undefined | null): Promise<undefined>
+  enqueue(name: string, value: Buffer, cancel?: number | undefined | null): Promise<string>
   receive(name: string, options: ReceiveIn, cancel?: number | undefined | null): Promise<Held>
   registry(namespace: string, zone: string): Registry
   session(ttlMs: number | undefined | null, allowShortTtl: boolean, cancel?: number | undefined | null): Promise<Session>
@@ -148,6 +148,7 @@ export declare class Held {
   detach(): void
   leave(): Promise<undefined>
   finish(error?: string | undefined | null, cancel?: number | undefined | null): Promise<undefined>
+  reject(reason: string, cancel?: number | undefined | null): Promise<undefined>
   info(): ClaimInfo
   proclaim(value: Buffer, cancel?: number | undefined | null): Promise<undefined>
   workEnded(): void
@@ -320,6 +321,7 @@ export interface ClaimInfo {
   timeMs: number
   index: number
   attempt: number
+  id: string
   value: Buffer
 }
 
@@ -501,6 +503,8 @@ export interface JobIn {
   ttlMs?: number
   timeLimitMs?: number
   graceMs?: number
+  retries: number
+  retryDelayMs?: number
 }
 
 export interface JobRun {
@@ -691,6 +695,8 @@ export interface ReceiveIn {
   timeoutMs?: number
   retryDelayMs?: number
   maxAttempts?: number
+  timeLimitMs?: number
+  graceMs?: number
 }
 
 export interface RegisterIn {

@@ -125,6 +125,8 @@ const keepWriting = (args) => async (leadership) => {
 const processMessage = (args) => async (message) => {
   await message.txn().put(`${args.key}${message.value}/${message.attempt}`, '').commit()
   if (`${message.value}` === 'boom') throw BOOM
+  if (`${message.value}` === 'bad') await message.reject(message.id)
+  if (`${message.value}` === 'hang' && !message.lostSignal.aborted) await once(message.lostSignal, 'abort')
 }
 
 const body = (args) => async (tx) => {
@@ -336,13 +338,20 @@ const operations = {
       timeZone: args.time_zone || undefined,
       missed: args.missed || undefined,
       repeat: args.repeat,
+      retries: args.retries,
+      retryDelayMs: args.retry_delay * 1000 || undefined,
       timeLimitMs: args.time_limit * 1000 || undefined,
       ttl: args.ttl || undefined,
       signal,
     }),
   'client.keep_leading': (args, signal) => client.lead(args.name, keepWriting(args), { signal }),
   'queue.consume': (args, signal) =>
-    client.consume(args.name, processMessage(args), { ...retrying(args), signal }),
+    client.consume(args.name, processMessage(args), {
+      ...retrying(args),
+      timeLimitMs: args.time_limit && args.time_limit * 1000,
+      graceMs: args.grace && args.grace * 1000,
+      signal,
+    }),
   'client.last_run': async (args, signal) => {
     const run = await client.lastRun(args.name, { signal })
     if (!run) return null
@@ -376,8 +385,8 @@ const operations = {
     client
       .doubleBarrier(args.name, number(args.count), work(args, signal), waiting(args, signal))
       .then(() => ({})),
-  'queue.enqueue': async (args, signal) =>
-    (await client.enqueue(args.name, text(args.value), { signal })) ?? {},
+  'queue.enqueue': (args, signal) =>
+    client.enqueue(args.name, text(args.value), { signal }).then(() => ({})),
   'queue.ack': async (args) => (await taken(args, 'message').message.ack()) ?? {},
   'queue.release': (args) =>
     taken(args, 'message')

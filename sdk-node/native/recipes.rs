@@ -19,6 +19,8 @@ pub struct JobIn {
     pub ttl_ms: Option<f64>,
     pub time_limit_ms: Option<f64>,
     pub grace_ms: Option<f64>,
+    pub retries: u32,
+    pub retry_delay_ms: Option<f64>,
 }
 
 #[napi(object)]
@@ -27,6 +29,8 @@ pub struct ReceiveIn {
     pub timeout_ms: Option<f64>,
     pub retry_delay_ms: Option<f64>,
     pub max_attempts: Option<u32>,
+    pub time_limit_ms: Option<f64>,
+    pub grace_ms: Option<f64>,
 }
 
 impl ReceiveIn {
@@ -36,6 +40,8 @@ impl ReceiveIn {
             timeout: maybe_millis(self.timeout_ms)?,
             retry_delay: maybe_millis(self.retry_delay_ms)?,
             max_attempts: self.max_attempts,
+            time_limit: maybe_millis(self.time_limit_ms)?,
+            grace: maybe_millis(self.grace_ms)?,
         })
     }
 }
@@ -72,7 +78,8 @@ impl From<bridge::JobRun> for JobRun {
 impl Client {
     #[napi]
     pub fn job(&self, name: String, schedule: String, options: JobIn) -> Result<Claims> {
-        let JobIn { time_zone, missed, repeat, ttl_ms, time_limit_ms, grace_ms } = options;
+        let JobIn { time_zone, missed, repeat, ttl_ms, time_limit_ms, grace_ms, retries, retry_delay_ms } =
+            options;
         let missed = match missed.as_str() {
             "latest" => bridge::MissedTicks::Latest,
             "all" => bridge::MissedTicks::All,
@@ -86,6 +93,8 @@ impl Client {
             ttl: maybe_millis(ttl_ms)?,
             time_limit: maybe_millis(time_limit_ms)?,
             grace: maybe_millis(grace_ms)?,
+            retries,
+            retry_delay: maybe_millis(retry_delay_ms)?,
         };
         Ok(Claims(self.0.job(name, schedule, options).map_err(fail)?))
     }
@@ -216,10 +225,10 @@ impl Client {
         name: String,
         value: Buffer,
         cancel: Option<u32>,
-    ) -> Result<PromiseRaw<'e, ()>> {
+    ) -> Result<PromiseRaw<'e, String>> {
         let client = self.0.clone();
         let value = bytes(&value);
-        call(env, cancel, async move { client.enqueue(name, value).await }, |()| ())
+        call(env, cancel, async move { client.enqueue(name, value).await }, |id| id)
     }
 
     #[napi]

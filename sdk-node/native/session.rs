@@ -245,6 +245,7 @@ pub struct ClaimInfo {
     pub time_ms: i64,
     pub index: u32,
     pub attempt: u32,
+    pub id: String,
     pub value: Buffer,
 }
 
@@ -321,9 +322,19 @@ impl Held {
     }
 
     #[napi]
+    pub fn reject<'e>(
+        &self,
+        env: &'e Env,
+        reason: String,
+        cancel: Option<u32>,
+    ) -> Result<PromiseRaw<'e, ()>> {
+        call(env, cancel, super::trace::start_now(|| self.0.reject(reason)), |()| ())
+    }
+
+    #[napi]
     pub fn info(&self) -> Result<ClaimInfo> {
-        let bridge::ClaimInfo { time_ms, index, attempt, value } = self.0.info().map_err(fail)?;
-        Ok(ClaimInfo { time_ms, index, attempt, value: buffer(&value) })
+        let bridge::ClaimInfo { time_ms, index, attempt, id, value } = self.0.info().map_err(fail)?;
+        Ok(ClaimInfo { time_ms, index, attempt, id, value: buffer(&value) })
     }
 
     #[napi]

@@ -31,6 +31,7 @@ import { callerOf, LockGuard, type LockOptions, scoped } from './mutex.js'
 import { put as plainPut } from './puts.js'
 import {
   type ClaimOptions,
+  type ConsumeOptions,
   type JobOptions,
   type JobRun,
   Message,
@@ -452,6 +453,8 @@ export class Client implements AsyncDisposable {
       'ttl',
       'timeLimitMs',
       'graceMs',
+      'retries',
+      'retryDelayMs',
       'signal',
     ])
     check.callable('work', work)
@@ -462,6 +465,8 @@ export class Client implements AsyncDisposable {
       ttlMs: check.maybe(options?.ttl, (ttl) => check.ttl('ttl', ttl)),
       timeLimitMs: check.maybe(options?.timeLimitMs, (time) => check.millis('timeLimitMs', time)),
       graceMs: check.maybe(options?.graceMs, (time) => check.millis('graceMs', time)),
+      retries: check.u32('retries', options?.retries ?? 0),
+      retryDelayMs: check.maybe(options?.retryDelayMs, (time) => check.millis('retryDelayMs', time)),
     }
     const claims = atOnce(() =>
       this.#native.job(check.text('name', name), check.text('schedule', schedule), job),
@@ -549,18 +554,19 @@ export class Client implements AsyncDisposable {
       return result
     })
   }
-  /** Appends a message to a queue. Rejects with `AMBIGUOUS` if the response is lost. */
-  async enqueue(name: string, value: Bytes, options?: CallOptions): Promise<void> {
+  /** Appends a message to a queue, and returns its id. Rejects with `AMBIGUOUS` if the response is lost. */
+  async enqueue(name: string, value: Bytes, options?: CallOptions): Promise<string> {
     const args = [check.text('name', name), check.bytes('value', value)] as const
-    await call(options, (cancel) => this.#native.enqueue(...args, cancel))
+    return call(options, (cancel) => this.#native.enqueue(...args, cancel))
   }
   /**
    * Runs `work` for one message after the other, also through outages. If `work` returns, the message is acknowledged.
-   * An error is recorded and emitted as a warning, and the message is delivered again. `signal` aborts the message's
-   * `lostSignal`, and the call rejects when `work` has ended.
+   * An error is recorded and emitted as a warning, and the message is delivered again, unless `work` has rejected it.
+   * `signal` aborts the message's `lostSignal` after `graceMs`, and the call rejects when `work` has ended.
    */
-  async consume(name: string, work: (message: Message) => unknown, options?: ReceiveOptions): Promise<never> {
-    check.known('options of consume', options, ['ttl', 'retryDelayMs', 'maxAttempts', 'signal'])
+  async consume(name: string, work: (message: Message) => unknown, options?: ConsumeOptions): Promise<never> {
+    const names = ['ttl', 'retryDelayMs', 'maxAttempts', 'timeLimitMs', 'graceMs', 'signal']
+    check.known('options of consume', options, names)
     check.callable('work', work)
     const claims = atOnce(() => this.#native.consumer(check.text('name', name), receiveIn(options)))
     return this.#serve(claims, Message, work, options?.signal)

@@ -70,6 +70,14 @@ export function finish(held: native.Held, error?: string, options?: CallOptions)
   })
 }
 
+/** @internal Makes a message a dead letter. */
+export function reject(held: native.Held, reason: string, options?: CallOptions): Promise<void> {
+  return call(options, (cancel) => {
+    kept.delete(held)
+    return held.reject(reason, cancel)
+  })
+}
+
 /** @internal Validates the options of a resource that has a session of its own. */
 export function acquireIn(
   value: Buffer,

@@ -84,6 +84,7 @@ export type { LogFields, Logger } from './log.js'
 export { type Contender, LockGuard, type LockOptions, type Mutex, type MutexOptions } from './mutex.js'
 export type {
   ClaimOptions,
+  ConsumeOptions,
   JobOptions,
   JobRun,
   Message,

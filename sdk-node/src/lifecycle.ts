@@ -12,7 +12,7 @@ import type { ConfigOptions, ConfigReader, Parser } from './config.js'
 import type { Leadership, LeadOptions } from './election.js'
 import { GracefulServer } from './http-server.js'
 import { warn } from './log.js'
-import type { JobOptions, Tick } from './recipes.js'
+import type { ConsumeOptions, JobOptions, Message, Tick } from './recipes.js'
 import type { NewInstance, RegisterOptions, Registration } from './registry.js'
 
 const DRAIN_DEFAULT_MS = 5000
@@ -169,6 +169,13 @@ export class Lifecycle<T = unknown> implements AsyncDisposable {
     const graceMs = options?.graceMs ?? this.#graceMs
     const run = (signal: AbortSignal) =>
       this.client.every(name, schedule, work, { ...options, graceMs, signal })
+    this.#declare({ name, graceMs, run }, options)
+  }
+
+  /** Declares a consumer, as in {@link Client.consume}. Its `graceMs` defaults to the lifecycle's. */
+  consume(name: string, work: (message: Message) => unknown, options?: Omit<ConsumeOptions, 'signal'>): void {
+    const graceMs = options?.graceMs ?? this.#graceMs
+    const run = (signal: AbortSignal) => this.client.consume(name, work, { ...options, graceMs, signal })
     this.#declare({ name, graceMs, run }, options)
   }
 

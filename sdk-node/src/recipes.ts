@@ -4,7 +4,7 @@ import type * as native from '../native.cjs'
 import { atOnce, type CallOptions, call } from './call.js'
 import type { Bytes, Int64 } from './check.js'
 import * as check from './check.js'
-import { finish, Held, release, type WaitOptions } from './held.js'
+import { finish, Held, reject, release, type WaitOptions } from './held.js'
 import type { KeyValue } from './kv.js'
 
 /** Options of calls that claim work. */
@@ -28,23 +28,37 @@ export interface JobOptions extends ClaimOptions {
   timeLimitMs?: number | undefined
   /** Milliseconds for which a running tick may continue after `signal`; none by default. */
   graceMs?: number | undefined
+  /** How often a failed tick runs again; never by default. Later ticks wait for these retries. */
+  retries?: number | undefined
+  /** Milliseconds before the first retry; 1000 by default. Doubles with each attempt, up to 5 minutes. */
+  retryDelayMs?: number | undefined
 }
 
 /** Options of a receiver or consumer. */
 export interface ReceiveOptions extends ClaimOptions {
   /** Milliseconds until a failed message returns; 1000 by default. Doubles with each attempt, up to 5 minutes. */
   retryDelayMs?: number | undefined
-  /** Deliveries after which a message becomes a dead letter; 25 by default. */
+  /** Failed attempts after which a message becomes a dead letter; 25 by default. */
   maxAttempts?: number | undefined
 }
 
+/** Options of a consumer. */
+export interface ConsumeOptions extends ReceiveOptions {
+  /** Milliseconds after which `lostSignal` of a message is aborted, and the attempt has failed. */
+  timeLimitMs?: number | undefined
+  /** Milliseconds for which the work may continue after `signal`; 10,000 by default. */
+  graceMs?: number | undefined
+}
+
 /** @internal */
-export function receiveIn(options: (ReceiveOptions & WaitOptions) | undefined): native.ReceiveIn {
+export function receiveIn(options: (ConsumeOptions & WaitOptions) | undefined): native.ReceiveIn {
   return {
     ttlMs: check.maybe(options?.ttl, (ttl) => check.ttl('ttl', ttl)),
     timeoutMs: check.maybe(options?.timeoutMs, (time) => check.millis('timeoutMs', time)),
     retryDelayMs: check.maybe(options?.retryDelayMs, (time) => check.millis('retryDelayMs', time)),
     maxAttempts: check.maybe(options?.maxAttempts, (count) => check.u32('maxAttempts', count)),
+    timeLimitMs: check.maybe(options?.timeLimitMs, (time) => check.millis('timeLimitMs', time)),
+    graceMs: check.maybe(options?.graceMs, (time) => check.millis('graceMs', time)),
   }
 }
 
@@ -99,6 +113,8 @@ export class Partition extends Held {
 /** A received message. If `await using` ends without {@link Message.ack}, it is delivered again. */
 export class Message extends Held {
   readonly #native: native.Held
+  /** The id that `enqueue` has returned. */
+  readonly id: string
   /** The content of the message. */
   readonly value: Buffer
   /** The number of this delivery, from 1. */
@@ -107,14 +123,19 @@ export class Message extends Held {
   /** @internal */
   constructor(held: native.Held) {
     super(held)
-    const { value, attempt } = held.info()
+    const { id, value, attempt } = held.info()
     this.#native = held
+    this.id = id
     this.value = value
     this.attempt = attempt
   }
   /** Removes the message from the queue. Rejects with `NOT_HELD` after a loss. */
   ack(options?: CallOptions): Promise<void> {
     return finish(this.#native, undefined, options)
+  }
+  /** Makes the message a dead letter at once, with `reason` as its error. Fails as {@link Message.ack} does. */
+  async reject(reason: string, options?: CallOptions): Promise<void> {
+    await reject(this.#native, check.text('reason', reason), options)
   }
   /** Gives the message back for another delivery, and returns whether it was still held. */
   release(options?: CallOptions): Promise<boolean> {

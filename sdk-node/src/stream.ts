@@ -2,7 +2,6 @@
 
 import { atOnce, type CallOptions, call, onAbort } from './call.js'
 import * as check from './check.js'
-import { Delivery } from './delivery.js'
 import { ClosedError, translated } from './errors.js'
 import { withJson } from './json.js'
 
@@ -23,7 +22,7 @@ export interface NativeStream<T> {
 
 /**
  * A stream of events. `for await` reads it, and `break` closes it. To read with a timeout, pass a signal to
- * {@link Stream.read}: an aborted read loses no event. Nor does a {@link Stream.next} that loses a `Promise.race`.
+ * {@link Stream.read} or {@link Stream.next}. Each event goes to one call, and an aborted call takes none.
  */
 export class Stream<T> implements AsyncIterableIterator<T>, AsyncDisposable {
   readonly #native: NativeStream<unknown>
@@ -32,8 +31,6 @@ export class Stream<T> implements AsyncIterableIterator<T>, AsyncDisposable {
   readonly #ref: boolean
   readonly #abort: () => void
   #turn: Promise<unknown> = Promise.resolve()
-  /** The latest `next()`, whose event goes to the following read if it was abandoned. */
-  #delivery: Delivery<T> | undefined
 
   /** @internal */
   constructor(native: NativeStream<unknown>, map: (item: never) => T, options?: StreamOptions) {
@@ -48,8 +45,6 @@ export class Stream<T> implements AsyncIterableIterator<T>, AsyncDisposable {
 
   /** Returns the next event; `undefined` at the end. If the signal aborts the call, no event is lost. */
   read(options?: CallOptions): Promise<T | undefined> {
-    if (!this.#delivery?.isAbandoned) this.#delivery = undefined
-
     // Concurrent reads run one after the other, so that each gets its event in order.
     return new Promise((resolve, reject) => {
       const signal = options?.signal
@@ -66,17 +61,11 @@ export class Stream<T> implements AsyncIterableIterator<T>, AsyncDisposable {
 
   /** Returns an event that was already received; `undefined` if there is none. Does not wait. */
   tryRead(): T | undefined {
-    const delivery = this.#delivery
-    if (delivery?.isAbandoned && delivery.outcome !== undefined) {
-      this.#delivery = undefined
-      return delivery.outcome()
-    }
-
     try {
       const item = atOnce(() => this.#native.take())
       return item == null ? undefined : withJson(this.#map(item as never))
     } catch (thrown) {
-      this.#stop()
+      this.close()
       // The program has closed the client, which ends its streams.
       if (thrown instanceof ClosedError) return undefined
       throw thrown
@@ -115,20 +104,13 @@ export class Stream<T> implements AsyncIterableIterator<T>, AsyncDisposable {
   }
 
   /**
-   * The iterator form of {@link Stream.read}, used by `for await`. If you pass the promise directly to `Promise.race`
-   * and it loses, the following read returns its event or error. So does a read during the race, which is why
-   * concurrent workers should use {@link Stream.read}.
+   * The iterator form of {@link Stream.read}, used by `for await`. A call that loses a `Promise.race` goes on and takes
+   * the next event, so limit it with a signal instead: `next({ signal: AbortSignal.timeout(1000) })`.
    */
-  next(): Promise<IteratorResult<T, undefined>> {
-    if (this.#delivery?.isAbandoned) return this.#delivery.offerAgain()
-
-    const delivery = new Delivery<T>()
-    this.#turn = this.read().then(
-      (value) => delivery.succeed(value),
-      (error) => delivery.fail(error),
-    )
-    this.#delivery = delivery
-    return delivery.promise
+  async next(options?: CallOptions): Promise<IteratorResult<T, undefined>> {
+    check.known('options of next', options, ['signal'])
+    const value = await this.read(options)
+    return value === undefined ? { done: true, value: undefined } : { done: false, value }
   }
 
   /** Closes the stream. Called by `break` in `for await`. */
@@ -139,11 +121,6 @@ export class Stream<T> implements AsyncIterableIterator<T>, AsyncDisposable {
 
   /** Closes the stream, which also ends a pending read. */
   close(): void {
-    this.#delivery = undefined
-    this.#stop()
-  }
-
-  #stop(): void {
     this.#signal?.removeEventListener('abort', this.#abort)
     this.#native.stop()
   }

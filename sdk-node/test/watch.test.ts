@@ -81,53 +81,42 @@ test('300 events are delivered in order to a reader with random timeouts', async
   watch.close()
 })
 
-test('a next() that loses a race swallows no event, however the program reads on', async () => {
-  const watch = await client.watch('w/race')
-  const witness = await client.watch('w/race')
-  const never = new Promise<never>(() => {})
-  const skipped = async (wait: () => Promise<unknown>) => void (await wait())
-  const readers = [
-    async () => (await watch.next()).value,
-    async () => (await Promise.race([watch.next(), never])).value,
-    () => watch.next().then((result) => result.value),
-    () => watch.read(),
-  ]
-  // A program that only waits for changes must not get the same one again.
-  const skippers = [
-    () => skipped(() => watch.next()),
-    () => skipped(() => Promise.race([watch.next(), never])),
-    () => watch.next().then(() => undefined),
-  ]
-
+test('workers that share a watch get each event once, however often their next() times out', async () => {
+  const watch = await client.watch('w/shared')
   const chance = random(88)
-  const ways = [...readers, ...skippers]
-  for (let n = 0; n < 100; n++) {
-    while (chance() < 0.6) assert.equal(await Promise.race([watch.next(), sleep(0, 'timeout')]), 'timeout')
-
-    const way = Math.floor(chance() * ways.length)
-    const early = chance() < 0.5 ? ways[way]?.() : undefined
-    await client.put('w/race', `${n}`)
-    await witness.read()
-    const batch = await (early ?? ways[way]?.())
-
-    if (way < readers.length) assert.equal(Number(batch?.events[0]?.kv.value), n)
+  const got: number[] = []
+  let timeouts = 0
+  const work = async () => {
+    while (got.length < 200) {
+      const signal = AbortSignal.timeout(Math.floor(chance() * 3))
+      const result = await watch.next({ signal }).catch((thrown) => {
+        assert.equal(thrown, signal.reason)
+        timeouts++
+      })
+      for (const event of result?.value?.events ?? []) got.push(Number(event.kv.value))
+    }
   }
+
+  const workers = Promise.all([work(), work(), work()])
+  for (let n = 0; n < 200; n++) await client.put('w/shared', `${n}`)
+  await workers
+  assert.deepEqual(
+    got.sort((one, other) => one - other),
+    Array.from({ length: 200 }, (_, n) => n),
+  )
+  assert.ok(timeouts > 0, 'some calls must have timed out')
   watch.close()
-  witness.close()
 })
 
-test('a next() that loses a race swallows no error', async () => {
-  const first = await client.put('w/race-error', '1')
-  const second = await client.put('w/race-error', '2')
-  await client.compact(second.header.revision)
-  const watch = await client.watch('w/race-error', { fromRevision: first.header.revision })
+test('two pending next() calls in races get one event each', async () => {
+  const watch = await client.watch('w/race')
+  const never = new Promise<never>(() => {})
+  const both = Promise.all([Promise.race([watch.next(), never]), Promise.race([watch.next(), never])])
+  for (const value of ['1', '2']) await client.put('w/race', value)
 
-  const abandoned = watch.next()
-  await Promise.race(['timeout', abandoned])
-  await abandoned.catch(() => {})
-
-  await assert.rejects(Promise.race([watch.next()]), CompactedError)
-  assert.deepEqual(await watch.next(), { done: true, value: undefined })
+  const got = (await both).map((result) => `${result.value?.events[0]?.kv.value}`)
+  assert.deepEqual(got, ['1', '2'])
+  watch.close()
 })
 
 test('concurrent calls of next() get one event each', async () => {
