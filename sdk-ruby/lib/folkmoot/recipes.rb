@@ -21,7 +21,7 @@ module Folkmoot
               &block)
       options = Raw::JobOptions.new(
         time_zone: Arg.optional(:text, time_zone, :time_zone), missed: Arg.choice(missed, Raw::MissedTicks, :missed),
-        **Arg.flags(repeat:), **Arg.times(ttl:, time_limit:, grace:)
+        **Arg.flags(repeat:), **Arg.times(ttl:, time_limit:, grace:), retries: 0, retry_delay: nil
       )
       Claims.serve(Arg.block(block), Tick) { @handle.job(Arg.text(name, :name), Arg.text(schedule, :schedule), options) }
     end
@@ -98,7 +98,7 @@ module Folkmoot
       Calls.scoped(body) { Guard.new(handle = Calls.await { @handle.enter_barrier(_1, *arguments) }) }
     end
 
-    # Appends a message to a queue. Raises {Ambiguous} if the response is lost.
+    # Appends a message to a queue, and returns its id. Raises {Ambiguous} if the response is lost.
     def enqueue(name, value) = Calls.await { @handle.enqueue(_1, Arg.text(name, :name), Arg.bytes(value, :value)) }
 
     # Waits at most +timeout+ for the next {Message} of a queue. With a block, works like {Mutex#synchronize}: the
@@ -121,7 +121,8 @@ module Folkmoot
     private
 
     def receive_options(max_attempts, **times)
-      Raw::ReceiveOptions.new(max_attempts: Arg.optional(:count, max_attempts, :max_attempts), **Arg.times(**times))
+      max_attempts = Arg.optional(:count, max_attempts, :max_attempts)
+      Raw::ReceiveOptions.new(max_attempts:, time_limit: nil, grace: nil, **Arg.times(**times))
     end
 
     def acquire_options(timeout, ttl, owner = "")

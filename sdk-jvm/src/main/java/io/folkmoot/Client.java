@@ -476,16 +476,16 @@ public final class Client implements AutoCloseable {
         return Calls.start(call -> Records.enterBarrier(handle, call, name, count, options.toNative()), Guard::new);
     }
 
-    /** Appends a message to a queue. */
-    public void enqueue(String name, String value) {
-        enqueue(name, Bytes.of(value));
+    /** Appends a message to a queue, and returns its id. */
+    public String enqueue(String name, String value) {
+        return enqueue(name, Bytes.of(value));
     }
 
-    public void enqueue(String name, Bytes value) {
-        Calls.await(enqueueAsync(name, value));
+    public String enqueue(String name, Bytes value) {
+        return Calls.await(enqueueAsync(name, value));
     }
 
-    public CompletableFuture<Void> enqueueAsync(String name, Bytes value) {
+    public CompletableFuture<String> enqueueAsync(String name, Bytes value) {
         return Calls.start(call -> handle.enqueue(call, name, value.array));
     }
 

@@ -12,6 +12,8 @@ public final class JobOptions {
     private Duration ttl;
     private Duration timeLimit;
     private Duration grace;
+    private int retries;
+    private Duration retryDelay;
 
     /** Creates the defaults. */
     public JobOptions() {}
@@ -52,8 +54,19 @@ public final class JobOptions {
         return this;
     }
 
+    /** Sets how often a failed tick runs again; never by default. Later ticks wait for these retries. */
+    public JobOptions retries(int retries) {
+        this.retries = Checks.range(retries, Integer.MAX_VALUE, "retries");
+        return this;
+    }
+
+    /** Sets the delay before the first retry; 1 s by default. It doubles with each attempt, up to 5 minutes. */
+    public JobOptions retryDelay(@Nullable Duration retryDelay) {
+        this.retryDelay = Checks.duration(retryDelay, "retryDelay");
+        return this;
+    }
+
     io.folkmoot.internal.records.JobOptions toNative() {
-        return new io.folkmoot.internal.records.JobOptions(
-                timeZone, Records.toNative(missed), repeat, ttl, timeLimit, grace);
+        return Records.jobOptions(timeZone, missed, repeat, ttl, timeLimit, grace, retries, retryDelay);
     }
 }

@@ -10,6 +10,11 @@ public final class Message extends Held {
         super(handle);
     }
 
+    /** Returns the id that {@link Client#enqueue} has returned. */
+    public String id() {
+        return Calls.get(handle::info).getId();
+    }
+
     public Bytes value() {
         return Bytes.of(Calls.get(handle::info).getValue());
     }
@@ -26,6 +31,15 @@ public final class Message extends Held {
 
     public CompletableFuture<Void> ackAsync() {
         return finish(null);
+    }
+
+    /** Makes the message a dead letter at once, with this reason as its error. Fails as {@link #ack} does. */
+    public void reject(String reason) {
+        Calls.await(rejectAsync(reason));
+    }
+
+    public CompletableFuture<Void> rejectAsync(String reason) {
+        return Calls.start(call -> handle.reject(call, reason));
     }
 
     /** Puts the message back, and returns whether it was still held. Cancelling does not stop the release. */

@@ -10,6 +10,8 @@ public final class ReceiveOptions {
     private Duration timeout;
     private Duration retryDelay;
     private Integer maxAttempts;
+    private Duration timeLimit;
+    private Duration grace;
 
     /** Creates the defaults. */
     public ReceiveOptions() {}
@@ -32,13 +34,25 @@ public final class ReceiveOptions {
         return this;
     }
 
-    /** Sets the number of deliveries after which a message becomes a dead letter; 25 by default. */
+    /** Sets the number of failed attempts after which a message becomes a dead letter; 25 by default. */
     public ReceiveOptions maxAttempts(int maxAttempts) {
         this.maxAttempts = Checks.range(maxAttempts, Integer.MAX_VALUE, "maxAttempts");
         return this;
     }
 
+    /** Sets the time after which the work on a message is interrupted, and has failed; no limit by default. */
+    public ReceiveOptions timeLimit(@Nullable Duration timeLimit) {
+        this.timeLimit = Checks.duration(timeLimit, "timeLimit");
+        return this;
+    }
+
+    /** Sets how long the work may continue when its consumer is stopped; 10 s by default. */
+    public ReceiveOptions grace(@Nullable Duration grace) {
+        this.grace = Checks.duration(grace, "grace");
+        return this;
+    }
+
     io.folkmoot.internal.records.ReceiveOptions toNative() {
-        return Records.receiveOptions(ttl, timeout, retryDelay, maxAttempts);
+        return Records.receiveOptions(ttl, timeout, retryDelay, maxAttempts, timeLimit, grace);
     }
 }

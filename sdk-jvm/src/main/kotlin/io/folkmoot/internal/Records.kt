@@ -25,6 +25,7 @@ import io.folkmoot.internal.records.Header as RawHeader
 import io.folkmoot.internal.records.Health as RawHealth
 import io.folkmoot.internal.records.Instance as RawInstance
 import io.folkmoot.internal.records.ItemChange as RawItemChange
+import io.folkmoot.internal.records.JobOptions as RawJobOptions
 import io.folkmoot.internal.records.JobRun as RawJobRun
 import io.folkmoot.internal.records.KeyValue as RawKeyValue
 import io.folkmoot.internal.records.KeyVersion as RawKeyVersion
@@ -83,7 +84,7 @@ internal fun <T> value(reply: Reply): T = when (reply) {
     is Reply.RegistrationChanged -> of(reply.value)
     is Reply.NewMember -> of(reply.value)
     is Reply.Status -> of(reply.value)
-    is Reply.Schema -> reply.value
+    is Reply.Text -> reply.value
     is Reply.Released -> of(reply.value)
     is Reply.Releases -> reply.value.map(::of)
     is Reply.ItemChanges -> reply.value.map(::of)
@@ -214,8 +215,14 @@ internal fun toNative(missed: MissedTicks) = RawMissedTicks.valueOf(missed.name)
 
 internal fun toNative(leases: BindLeases) = RawBindLeases.valueOf(leases.name)
 
-internal fun receiveOptions(ttl: Duration?, timeout: Duration?, retryDelay: Duration?, maxAttempts: Int?) =
-    RawReceiveOptions(ttl, timeout, retryDelay, maxAttempts?.toUInt())
+internal fun receiveOptions(
+    ttl: Duration?, timeout: Duration?, retryDelay: Duration?, maxAttempts: Int?, timeLimit: Duration?, grace: Duration?,
+) = RawReceiveOptions(ttl, timeout, retryDelay, maxAttempts?.toUInt(), timeLimit, grace)
+
+internal fun jobOptions(
+    timeZone: String?, missed: MissedTicks, repeat: Boolean, ttl: Duration?, timeLimit: Duration?, grace: Duration?,
+    retries: Int, retryDelay: Duration?,
+) = RawJobOptions(timeZone, toNative(missed), repeat, ttl, timeLimit, grace, retries.toUInt(), retryDelay)
 
 internal fun instance(
     service: String, address: String, id: String, ports: Map<String, Int>, weight: Int?, status: Health,

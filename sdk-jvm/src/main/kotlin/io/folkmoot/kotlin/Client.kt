@@ -240,14 +240,17 @@ public class Client(public val java: io.folkmoot.Client) : AutoCloseable {
      * @param ttl how long a claim survives without contact with the store; 15 s by default
      * @param timeLimit time after which a run is cancelled, and recorded as failed
      * @param grace how long a running tick may continue when this call is cancelled
+     * @param retries how often a failed tick runs again; later ticks wait for these retries
+     * @param retryDelay time before the first retry; 1 s by default. It doubles up to 5 minutes.
      */
     public suspend fun every(
         name: String, schedule: String, timeZone: String? = null, missed: MissedTicks = MissedTicks.LATEST,
         repeat: Boolean = false, ttl: Duration? = null, timeLimit: Duration? = null, grace: Duration? = null,
-        block: suspend (Tick) -> Unit,
+        retries: Int = 0, retryDelay: Duration? = null, block: suspend (Tick) -> Unit,
     ) {
         val options = JobOptions().timeZone(timeZone).missed(missed).repeat(repeat).ttl(ttl?.toJavaDuration())
             .timeLimit(timeLimit?.toJavaDuration()).grace(grace?.toJavaDuration())
+            .retries(retries).retryDelay(retryDelay?.toJavaDuration())
         java.openJob(name, schedule, options).serve({ tickAsync() }, ::Tick, block)
     }
 
@@ -308,30 +311,33 @@ public class Client(public val java: io.folkmoot.Client) : AutoCloseable {
         return Guard(entered).use { guard -> guard.untilLost(block).also { entered.finishAsync().await() } }
     }
 
-    /** Appends a message to a queue. */
-    public suspend fun enqueue(name: String, value: String): Unit = enqueue(name, Bytes.of(value))
+    /** Appends a message to a queue, and returns its id. */
+    public suspend fun enqueue(name: String, value: String): String = enqueue(name, Bytes.of(value))
 
-    public suspend fun enqueue(name: String, value: Bytes) {
-        java.enqueueAsync(name, value).await()
-    }
+    public suspend fun enqueue(name: String, value: Bytes): String = java.enqueueAsync(name, value).await()
 
     /**
      * Runs [block] for one message after the other, also through outages. If the block returns, the message is
      * acknowledged. An exception is recorded and logged, and the message is delivered again. The call ends as [every]
      * does, and has the options of [receive].
+     *
+     * @param timeLimit time after which the block is cancelled, and the attempt has failed
+     * @param grace how long the block may continue when this call is cancelled; 10 s by default
      */
     public suspend fun consume(
         name: String, ttl: Duration? = null, retryDelay: Duration? = null, maxAttempts: Int? = null,
-        block: suspend (Message) -> Unit,
+        timeLimit: Duration? = null, grace: Duration? = null, block: suspend (Message) -> Unit,
     ) {
-        java.openConsumer(name, receiveOptions(ttl, retryDelay, maxAttempts)).serve({ messageAsync() }, ::Message, block)
+        val options = receiveOptions(ttl, retryDelay, maxAttempts)
+            .timeLimit(timeLimit?.toJavaDuration()).grace(grace?.toJavaDuration())
+        java.openConsumer(name, options).serve({ messageAsync() }, ::Message, block)
     }
 
     /**
      * Waits for the next message of a queue. Other receivers skip it while it is held.
      *
      * @param retryDelay time until a failed message returns; 1 s by default. It doubles up to 5 minutes.
-     * @param maxAttempts deliveries after which a message becomes a dead letter; 25 by default
+     * @param maxAttempts failed attempts after which a message becomes a dead letter; 25 by default
      */
     public suspend fun receive(
         name: String, timeout: Duration? = null, ttl: Duration? = null, retryDelay: Duration? = null,

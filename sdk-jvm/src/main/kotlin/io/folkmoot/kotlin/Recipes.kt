@@ -77,6 +77,9 @@ public class Partition internal constructor(private val java: io.folkmoot.Partit
 
 /** A received message. If it is closed or lost before [ack], the queue delivers it again. */
 public class Message internal constructor(private val java: io.folkmoot.Message) : Held(java) {
+    /** The id that [Client.enqueue] has returned. */
+    public val id: String get() = java.id()
+
     public val value: Bytes get() = java.value()
 
     /** The number of this delivery, from 1. */
@@ -85,6 +88,11 @@ public class Message internal constructor(private val java: io.folkmoot.Message)
     /** Removes the message from the queue. Fails with `NotHeld` after a loss. */
     public suspend fun ack() {
         java.ackAsync().await()
+    }
+
+    /** Makes the message a dead letter at once, with [reason] as its error. Fails as [ack] does. */
+    public suspend fun reject(reason: String) {
+        java.rejectAsync(reason).await()
     }
 
     /** Puts the message back, and returns whether it was still held. Cancelling does not stop the release. */

@@ -80,6 +80,7 @@ public record Args(JsonObject json) {
 
     public ReceiveOptions receiveOptions() {
         var options = new ReceiveOptions().timeout(timeout()).ttl(ttl()).retryDelay(secondsOrNull("retry_delay"));
+        options.timeLimit(secondsOrNull("time_limit")).grace(secondsOrNull("grace"));
         return has("max_attempts") ? options.maxAttempts((int) number("max_attempts")) : options;
     }
 

@@ -173,6 +173,7 @@ public final class JavaActor {
     private void every(Args a) {
         var options = new JobOptions().timeZone(a.timeZone()).missed(a.choice("missed", MissedTicks.LATEST));
         options.timeLimit(a.secondsOrNull("time_limit"));
+        options.retries((int) a.number("retries")).retryDelay(a.secondsOrNull("retry_delay"));
         client.every(a.text("name"), a.text("schedule"), options.repeat(a.flag("repeat")).ttl(a.ttl()), tick -> {
             String key = a.text("key") + tick.timeMs() + "/" + tick.attempt();
             long revision = tick.txn().put(key, a.text("value")).commit().header().revision();
@@ -193,10 +194,13 @@ public final class JavaActor {
         }
     }
 
-    private static void process(Args a, Message message) throws Boom {
+    private static void process(Args a, Message message) throws Boom, InterruptedException {
         message.txn().put(a.text("key") + message.value() + "/" + message.attempt(), "").commit();
-        if (message.value().toString().equals("boom")) {
-            throw new Boom();
+        switch (message.value().toString()) {
+            case "boom" -> throw new Boom();
+            case "bad" -> message.reject(message.id());
+            case "hang" -> Thread.sleep(Long.MAX_VALUE);
+            default -> {}
         }
     }
 

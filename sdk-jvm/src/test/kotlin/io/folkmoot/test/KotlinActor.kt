@@ -157,14 +157,11 @@ object KotlinActor {
             "barrier.release" -> mapOf("changed" to client.releaseBarrier(a.text("name")))
             "barrier.wait" -> client.waitBarrier(a.text("name"), a.timeout)
             "barrier.double" -> client.doubleBarrier<Unit>(a.text("name"), a.count(), a.timeout, a.ttl) { work(a, it) }
-            "queue.enqueue" -> client.enqueue(a.text("name"), a.text("value"))
+            "queue.enqueue" -> client.enqueue(a.text("name"), a.text("value")).let {}
             "queue.receive" -> with(keep(client.receive(a.text("name"), a.timeout, a.ttl, a.retryDelay, a.maxAttempts))) {
                 mapOf("value" to value.toString(), "attempt" to attempt)
             }
-            "queue.consume" -> client.consume(a.text("name"), a.ttl, a.retryDelay, a.maxAttempts) {
-                it.txn().put("${a.text("key")}${it.value}/${it.attempt}", "").commit()
-                if (it.value.toString() == "boom") throw Boom()
-            }
+            "queue.consume" -> consume(a)
             "queue.ack" -> a.handle<Message>().ack()
             "queue.release" -> a.handle<Message>().release().let {}
             "config.open" -> {
@@ -196,10 +193,26 @@ object KotlinActor {
         else -> client.lock(a.text("name"), a.timeout, a.ttl)
     }
 
+    private suspend fun consume(a: Args) {
+        val limit = a.secondsOrNull("time_limit")?.toKotlinDuration()
+        val grace = a.secondsOrNull("grace")?.toKotlinDuration()
+        client.consume(a.text("name"), a.ttl, a.retryDelay, a.maxAttempts, limit, grace) {
+            it.txn().put("${a.text("key")}${it.value}/${it.attempt}", "").commit()
+            when (it.value.toString()) {
+                "boom" -> throw Boom()
+                "bad" -> it.reject(it.id)
+                "hang" -> kotlinx.coroutines.awaitCancellation()
+            }
+        }
+    }
+
     private suspend fun every(a: Args) {
         val missed = a.choice("missed", MissedTicks.LATEST)
         val limit = a.secondsOrNull("time_limit")?.toKotlinDuration()
-        client.every(a.text("name"), a.text("schedule"), a.timeZone(), missed, a.flag("repeat"), a.ttl, limit) { tick ->
+        client.every(
+            a.text("name"), a.text("schedule"), a.timeZone(), missed, a.flag("repeat"), a.ttl, limit,
+            retries = a.number("retries").toInt(), retryDelay = a.retryDelay,
+        ) { tick ->
             val key = "${a.text("key")}${tick.timeMs}/${tick.attempt}"
             val revision = tick.txn().put(key, a.text("value")).commit().header.revision
             if (a.flag("hold")) client.watch(Keys.one(key)) { fromRevision(revision + 1) }.first()

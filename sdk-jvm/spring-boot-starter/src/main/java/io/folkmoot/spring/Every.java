@@ -42,4 +42,10 @@ public @interface Every {
 
     /** The time for which a running tick may continue at a shutdown. */
     String grace() default "10s";
+
+    /** How often a failed tick runs again. Later ticks wait for these retries. */
+    int retries() default 0;
+
+    /** The delay before the first retry. It doubles with each attempt, up to 5 minutes. */
+    String retryDelay() default "1s";
 }

@@ -94,7 +94,8 @@ final class Jobs implements SmartLifecycle {
         Assert.state(!jobs.containsKey(name), "two methods would share the ticks of a job, rename one name=" + name);
         var options = new JobOptions().timeZone(zone.isEmpty() ? null : zone).missed(every.missed())
                 .repeat(every.repeat()).ttl(duration(every.ttl()))
-                .timeLimit(duration(every.timeLimit())).grace(duration(every.grace()));
+                .timeLimit(duration(every.timeLimit())).grace(duration(every.grace()))
+                .retries(every.retries()).retryDelay(duration(every.retryDelay()));
         var work = work(bean, method);
         var ended = new CompletableFuture<Void>();
         var thread = new Thread(() -> {
