@@ -78,6 +78,8 @@ arguments:
       time_zone: text
       missed: missed
       repeat: flag
+      retries: integer
+      retry_delay: seconds
       time_limit: seconds
       ttl: seconds
       key: text!
@@ -99,7 +101,8 @@ arguments:
     barrier.double: {name: text!, count: integer!, timeout: seconds, key: text!}
     queue.enqueue: {name: text!, value: text!}
     queue.receive: {name: text!, ttl: seconds, timeout: seconds, retry_delay: seconds, max_attempts: integer}
-    queue.consume: {name: text!, key: text!, retry_delay: seconds, max_attempts: integer}
+    queue.consume:
+      {name: text!, key: text!, retry_delay: seconds, max_attempts: integer, time_limit: seconds, grace: seconds}
     queue.ack: {handle: name!}
     queue.release: {handle: name!}
     random.cancel: {op: text!, args: any, release: text}

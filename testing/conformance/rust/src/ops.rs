@@ -113,6 +113,8 @@ impl<'a> Args<'a> {
             timeout: self.duration("timeout"),
             retry_delay: self.duration("retry_delay"),
             max_attempts: self.or_default("max_attempts"),
+            time_limit: self.duration("time_limit"),
+            grace: self.duration("grace"),
         }
     }
     fn filter(self) -> reg::Filter {
@@ -365,6 +367,8 @@ async fn recipe(actor: &Actor, client: &Client, op: &str, a: Args<'_>) -> OpResu
                 ttl,
                 time_limit: a.duration("time_limit"),
                 grace: None,
+                retries: a.or_default("retries"),
+                retry_delay: a.duration("retry_delay"),
             };
             let job = client.every_with(name, a.text("schedule"), options, |tick| run_tick(client, a, tick));
             match job.await? {}
@@ -399,7 +403,7 @@ async fn recipe(actor: &Actor, client: &Client, op: &str, a: Args<'_>) -> OpResu
         "barrier.double" => {
             client.double_barrier_with(name, count, a.acquire(), |token| work(client, a, token)).await??
         }
-        "queue.enqueue" => client.enqueue(name, a.text("value")).await.map(|()| json!({}))?,
+        "queue.enqueue" => client.enqueue(name, a.text("value")).await.map(|_| json!({}))?,
         "queue.ack" => as_a!(Message, actor.take(a)?).ack().await.map(|()| json!({}))?,
         "queue.release" => as_a!(Message, actor.take(a)?).release().await.map(|_| json!({}))?,
         _ => return fault(format!("there is no operation {op}")),
@@ -432,7 +436,13 @@ async fn process(
 ) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
     let key = format!("{}{}/{}", a.text("key"), message.value.escape_ascii(), message.attempt);
     message.txn().put(key, "").commit().await?;
-    if message.value == WORK_ERROR { Err(WORK_ERROR.into()) } else { Ok(()) }
+    match &message.value[..] {
+        b"bad" => message.clone().reject(message.id),
+        b"hang" => std::future::pending().await,
+        value if value == WORK_ERROR.as_bytes() => return Err(WORK_ERROR.into()),
+        _ => {}
+    }
+    Ok(())
 }
 
 async fn own_partition(a: Args<'_>, partition: Partition) -> Result<(), Error> {
