@@ -49,7 +49,7 @@ pub(crate) fn remember<'a>(secrets: impl IntoIterator<Item = &'a str>) {
 /// Returns `text` with `***` in place of each secret. Cut a text only afterwards, or half a secret would remain.
 pub(crate) fn redact(text: &str) -> String {
     let start = String::from_iter(text.chars().take(TEXT_CHARS_MAX));
-    folkmoot_text::redact(&without(&start, &SECRETS.load())).into_owned()
+    folkmoot_text::redact_settings(&without(&start, &SECRETS.load()))
 }
 
 /// Masks each run of bytes that belong to a secret. Secrets may overlap, so all are found before any is replaced.

@@ -7,4 +7,4 @@ mod redact;
 
 pub use input::{decode, decode_lossy, read, read_bytes, read_file};
 pub use output::{for_terminal, is_invisible, shell_word};
-pub use redact::{check_addresses, redact, redact_key};
+pub use redact::{check_addresses, redact, redact_key, redact_settings};

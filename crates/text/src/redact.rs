@@ -30,7 +30,24 @@ const FORMS: [&str; 9] = [
     r"(?<before>[[:alnum:]]:)[^ \n/][^ \n]*(?<after>@(?:[[:word:].-]+|\[[[:xdigit:]:]+\]):[0-9])",
 ];
 
-/// Each form has one of these. Most commands thus never compile the patterns.
+/// Further forms, in which an application prints its settings or a command. Our own messages have harmless texts like
+/// these, such as `token=NAME`.
+const SETTING_FORMS: [&str; 6] = [
+    // A variable or a keyword argument.
+    r#"(?<before>(?i-u:password|passwd|pwd|_pass|secret|token|(?:api|access|secret|private)[_-]?key) ?= ?)(?:'[^'\n]*'|\\?"[^"\n]*"|[^ \n;&"']+)"#,
+    // A quoted value in a map, or after a flag in a list of words.
+    r#"(?<before>(?i-u:password|passwd|pwd|_pass|secret|token|(?:api|access|secret|private)[_-]?key)(?:\\?["'])?: ?|--password\\?["'], ?)(?:'[^'\n]*'|\\?"[^"\n]*")"#,
+    // Without quotes, only letters are a part of a sentence, as in `cannot read the password: no such file`.
+    r"(?<before>(?i-u:password|passwd): )[^ \n]*[^[:alpha:] \n,.:;][^ \n]*",
+    // A flag of a command.
+    r#"(?<before>--password |(?:-u|--user)(?:\\?["'],)? (?:\\?["'])?[^ \n:"']+:)[^ \n"']+"#,
+    // A header of HTTP.
+    r"(?<before>(?i-u:authorization)[^[:alnum:]\n]{1,8}(?i-u:basic|bearer|token) )[[:word:]+/=.~-]+",
+    // A URL in JSON that escapes its slashes.
+    r"(?<before>:\\+/\\+/)[^ \n/:]*:[^ \n]*(?<after>@)",
+];
+
+/// Each of the [`FORMS`] has one of these. Most commands thus never compile the patterns.
 const MARKS: [&str; 10] = ["@", "?", "&", "word=", "WORD=", "wd=", "WD=", "folkmoot_", "eyJ", "KEY-"];
 
 static PATTERNS: LazyLock<[Regex; FORMS.len()]> =
@@ -42,6 +59,13 @@ pub fn redact(text: &str) -> Cow<'_, str> {
         return text.into();
     }
     mask(text, PATTERNS.as_slice())
+}
+
+/// Like [`redact`], for the text of an application. Also masks the values of names such as `password`.
+pub fn redact_settings(text: &str) -> String {
+    static SETTINGS: LazyLock<[Regex; SETTING_FORMS.len()]> =
+        LazyLock::new(|| SETTING_FORMS.map(|form| Regex::new(form).expect("the pattern is valid")));
+    mask(&redact(text), SETTINGS.as_slice()).into_owned()
 }
 
 /// Like [`redact`], but keeps `a:b@host:1`, which is an ordinary name for a key.
@@ -98,7 +122,37 @@ mod tests {
         assert_eq!(redact(&format!("token:folkmoot_ci_{}", "x".repeat(32))), "token:folkmoot_ci_***");
     }
 
+    #[test]
+    fn a_sentence_about_a_password_is_unchanged() {
+        for text in
+            ["cannot read the password: no such file", "invalid token: expired", "password_file=/run/a"]
+        {
+            assert_eq!(redact_settings(text), text);
+        }
+    }
+
     proptest! {
+        #[test]
+        fn the_value_of_a_setting_is_masked(before in "[a-z ]{0,9}", after in "[a-z ]{0,9}") {
+            for setting in [
+                "{'host': 'db', 'password': 'CANARY 1'}",
+                r#"{"dbPassword":"CANARY"}"#,
+                "{ apiKey: 'CANARY' }",
+                "PGPASSWORD=CANARY AWS_SECRET_ACCESS_KEY=CANARY DB_PASS=CANARY",
+                "password = CANARY",
+                "password: CANARY2",
+                "['curl', '-u', 'app:CANARY', '--password', 'CANARY']",
+                "mysql --password CANARY",
+                "{'Authorization': 'Bearer CANARY'}",
+                r"postgres:\/\/app:CANARY@db",
+            ] {
+                let plain = format!("{before} {setting} {after}");
+                for text in [format!("{plain:?}"), plain] {
+                    prop_assert!(!redact_settings(&text).contains("CANARY"), "{}", text);
+                }
+            }
+        }
+
         #[test]
         fn a_credential_is_masked_in_any_surroundings(
             before in "[ -~]{0,9}",

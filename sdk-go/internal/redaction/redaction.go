@@ -34,6 +34,12 @@ var forms = []*regexp.Regexp{
 	regexp.MustCompile(`(?<before>AGE-SECRET-KEY-1)[[:alnum:]]+`),
 	regexp.MustCompile(`(?<before>BEGIN [A-Z ]*PRIVATE KEY-----)[[:alnum:][:space:]+/=\\]{20,}`),
 	regexp.MustCompile(`(?<before>[[:alnum:]]:)[^ \n/][^ \n]*(?<after>@(?:[\w.-]+|\[[[:xdigit:]:]+\]):[0-9])`),
+	regexp.MustCompile(`(?<before>(?i:password|passwd|pwd|_pass|secret|token|(?:api|access|secret|private)[_-]?key) ?= ?)(?:'[^'\n]*'|\\?"[^"\n]*"|[^ \n;&"']+)`),
+	regexp.MustCompile(`(?<before>(?i:password|passwd|pwd|_pass|secret|token|(?:api|access|secret|private)[_-]?key)(?:\\?["'])?: ?|--password\\?["'], ?)(?:'[^'\n]*'|\\?"[^"\n]*")`),
+	regexp.MustCompile(`(?<before>(?i:password|passwd): )[^ \n]*[^[:alpha:] \n,.:;][^ \n]*`),
+	regexp.MustCompile(`(?<before>--password |(?:-u|--user)(?:\\?["'],)? (?:\\?["'])?[^ \n:"']+:)[^ \n"']+`),
+	regexp.MustCompile(`(?<before>(?i:authorization)[^[:alnum:]\n]{1,8}(?i:basic|bearer|token) )[[:word:]+/=.~-]+`),
+	regexp.MustCompile(`(?<before>:\\+/\\+/)[^ \n/:]*:[^ \n]*(?<after>@)`),
 }
 
 var known struct {

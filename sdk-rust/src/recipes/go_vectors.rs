@@ -180,6 +180,11 @@ fn the_vectors_of_redaction_are_current() {
         "AGE-SECRET-KEY-1HUNTER2",
         "-----BEGIN EC PRIVATE KEY-----\nhunter2hunter2hunter2\n-----END",
         "first-vector-second é about a \"quoted\" vector",
+        "{'host': 'db', 'password': 'hunter 2'} {\"apiKey\":\"hunter2\"}",
+        "PGPASSWORD=hunter2 secret = 'hunter2' password: hunter2 password: too short",
+        "['curl', '-u', 'app:hunter2', '--password', 'hunter2'] --password hunter2",
+        "Authorization: Basic aHVudGVyMg==",
+        r"postgres:\/\/app:hunter2@db",
         "sso:kim@example.com at http://a:1",
     ];
     let texts =

@@ -74,7 +74,7 @@ impl Reason {
 
     /// Returns the text for the reader's reports and for the release's state.
     pub fn for_store(&self, has_secrets: bool) -> String {
-        redaction::redact(self.summary.as_ref().filter(|_| has_secrets).unwrap_or(&self.text))
+        self.summary.clone().filter(|_| has_secrets).unwrap_or_else(|| redaction::redact(&self.text))
     }
 }
 
