@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import sys
 import textwrap
+import threading
 from typing import Any
 
 import pytest
@@ -341,3 +342,28 @@ async def test_q_6_no_shutdown_acknowledges_unfinished_work(
 
     async with client.receive("q", timeout=PATIENCE) as message:
         assert message.attempt == 2
+
+
+def test_q_7_the_end_of_a_blocking_client_lets_the_work_of_other_threads_finish(store: Store, name: str) -> None:
+    started, may_end = threading.Event(), threading.Event()
+
+    def work(_message: sync.Message) -> None:
+        started.set()
+        may_end.wait(PATIENCE)
+
+    def consume() -> None:
+        with contextlib.suppress(Closed):
+            client.consume(name, work, grace=PATIENCE)
+
+    with sync.Client(store.endpoint) as client:
+        client.enqueue(name, "task")
+        threads = [threading.Thread(target=consume) for _ in range(2)]
+        for thread in threads:
+            thread.start()
+        assert started.wait(PATIENCE)
+        threading.Timer(0.3, may_end.set).start()
+
+    for thread in threads:
+        thread.join()
+    with sync.Client(store.endpoint) as other:
+        assert not list(other.get_prefix(f"{name}/items/"))

@@ -7,6 +7,7 @@ import inspect
 import logging
 import queue
 import threading
+import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable
 from contextlib import suppress
@@ -20,6 +21,11 @@ from .._held import Fenced, SessionBase, caller_id, failure, with_stack
 from ._call import Call, run, same, settle, wait_for
 from ._task import current_task, on_cancel
 from ._txn import Txn
+
+STOP_WAIT = 2.0
+"""Seconds after its grace in which the work of another thread must end and release its claim."""
+_loops: dict[threading.Event, tuple[object, native.Claims]] = {}
+"""The running recipes whose work has threads, each with its client's ``stops``. The event is set at their end."""
 
 log = logging.getLogger("folkmoot")
 
@@ -158,8 +164,19 @@ def until_done(claims: native.Claims, kind: type[E], work: Callable[[E], T]) -> 
 
 
 def wait_for_stops(stops: object) -> None:
-    """Wait for nothing: Python interrupts only the main thread, whose recipe has stopped by now."""
-    del stops
+    """Stop the recipes that other threads run, and wait for them. Python interrupts only the main thread."""
+    loops = {ended: claims for ended, (owner, claims) in _loops.copy().items() if owner is stops}
+    drains = []
+    for claims in loops.values():
+        with suppress(FolkmootError):
+            drains.append(claims.drain())
+    for drain in drains:
+        with suppress(FolkmootError):
+            settle(drain)
+
+    deadline = time.monotonic() + STOP_WAIT
+    for ended in loops:
+        ended.wait(max(0.0, deadline - time.monotonic()))
 
 
 def shield(loop: Callable[[], NoReturn]) -> NoReturn:
@@ -185,7 +202,6 @@ def for_each_claim(
 
     The work runs in the caller's thread if possible, because only there can Ctrl-C interrupt it.
     """
-    del stops
     needs_threads = needs_threads or current_task() is not None
     threads: dict[threading.Thread, E] = {}
     is_stopped = False
@@ -229,14 +245,8 @@ def for_each_claim(
                 threads[thread] = held
                 thread.start()
 
-    try:
-        if needs_threads:
-            # The drain ends the loop. Interrupting it would lose a tick whose claim is in flight (J-11).
-            with on_cancel(claims.drain):
-                shield(claim_all)
-        while True:
-            serve(kind(settle(claims.claim())))
-    finally:
+    def stop_all() -> None:
+        nonlocal is_stopped
         try:
             settle(claims.drain())
         finally:
@@ -250,6 +260,22 @@ def for_each_claim(
         # After an error, the keys expire with their lease.
         with suppress(FolkmootError):
             settle(claims.leave())
+
+    ended = threading.Event()
+    try:
+        if needs_threads:
+            _loops[ended] = stops, claims
+            # The drain ends the loop. Interrupting it would lose a tick whose claim is in flight (J-11).
+            with on_cancel(claims.drain):
+                shield(claim_all)
+        while True:
+            serve(kind(settle(claims.claim())))
+    finally:
+        try:
+            stop_all()
+        finally:
+            _loops.pop(ended, None)
+            ended.set()
 
 
 class SessionScope(SessionBase):
