@@ -385,8 +385,7 @@ const operations = {
     client
       .doubleBarrier(args.name, number(args.count), work(args, signal), waiting(args, signal))
       .then(() => ({})),
-  'queue.enqueue': (args, signal) =>
-    client.enqueue(args.name, text(args.value), { signal }).then(() => ({})),
+  'queue.enqueue': (args, signal) => client.enqueue(args.name, text(args.value), { signal }).then(() => ({})),
   'queue.ack': async (args) => (await taken(args, 'message').message.ack()) ?? {},
   'queue.release': (args) =>
     taken(args, 'message')
