@@ -18,7 +18,7 @@ use crate::output::{list, note, plain};
 
 const MESSAGE_TITLES: [&str; 7] = ["ID", "STATE", "BYTES", "ATTEMPTS", "SINCE", "NEXT", "ERROR"];
 
-/// Inspect and purge queues; add, retry or delete messages (experimental)
+/// Inspect queues; add, retry or delete messages (experimental)
 ///
 /// A message that fails is delivered again after a growing delay. After its last attempt it becomes a dead
 /// letter, and stays until it is retried or deleted.

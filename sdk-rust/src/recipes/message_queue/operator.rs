@@ -110,6 +110,9 @@ impl Client {
         let Stored { item, attempts, state, .. } = self.stored_message(&QueueKeys::of(name)?, id).await?;
         let attempts = attempts.as_ref().map(Attempts::parse).unwrap_or_default();
         let attempts = if state == MessageState::Held { attempts } else { attempts.without_claim() };
+        // A consumer that stops gives its message back without a delay.
+        let state =
+            if state == MessageState::Retrying && attempts.due_ms == 0 { MessageState::Ready } else { state };
         Ok(MessageStatus {
             value: item.value,
             state,
