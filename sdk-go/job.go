@@ -365,7 +365,12 @@ func (j *job) nextRun(g *group, last *runRecord, now int64) (next nextRun, exist
 	}
 
 	if dueMs, isRepeated := j.repeatAt(last, now); isRepeated {
-		return nextRun{tickMs: last.TickMs, dueMs: dueMs, attempt: oneMore(last.Attempt), doneMs: last.DoneMs}, true
+		next = nextRun{tickMs: last.TickMs, dueMs: dueMs, attempt: oneMore(last.Attempt), doneMs: last.DoneMs}
+		// A request for this tick is one for its retry, without the delay.
+		if request != nil && requestedMs == last.TickMs {
+			next.dueMs, next.request = now, request
+		}
+		return next, true
 	}
 	if request != nil {
 		return nextRun{tickMs: requestedMs, dueMs: now, attempt: 1, doneMs: new(j.recordedDone(last)), request: request}, true
@@ -394,7 +399,9 @@ func (j *job) repeatAt(last *runRecord, now int64) (dueMs int64, isRepeated bool
 	case last == nil || !j.repeats && j.retries == 0:
 		return 0, false
 	case last.State == RunRunning:
-		return now, j.repeats
+		// A tick that has failed before is safe to run again, so an interruption doesn't end its retries.
+		hasRetry := last.IsStopped || int64(last.countedAttempt()) <= int64(j.retries)
+		return now, j.repeats || last.Attempt > 1 && hasRetry
 	}
 	return last.retryAt(now)
 }
@@ -460,6 +467,12 @@ func (j *job) recordOf(next nextRun, last *runRecord, modified, now int64) runRe
 	}
 
 	record.Number = last.Number + 1
+	if next.attempt > 1 {
+		record.Stops = last.Stops
+		if last.IsStopped {
+			record.Stops = oneMore(last.Stops)
+		}
+	}
 	record.Failing = last.withoutClaim().failures(modified)
 	record.SkippedTotal += last.SkippedTotal
 	if last.Schedule == record.Schedule && j.missed != MissedAll {

@@ -126,6 +126,8 @@ type runRecord struct {
 	SkippedTotal uint64 `json:"skipped_total"`
 	// Overruns holds the overruns before this run, unless the job has recovered from them.
 	Overruns *overrunStreak `json:"overruns,omitempty"`
+	// Stops counts the earlier attempts at this tick that ended with an orderly stop. They cost no retry.
+	Stops uint32 `json:"stops,omitempty"`
 	// RetryMs is set for a failed run that is retried: the time from which its tick may run again.
 	RetryMs *int64 `json:"retry_ms,omitempty"`
 	// IsStopped distinguishes an orderly stop of the replica from a crash.
@@ -198,6 +200,11 @@ func (r runRecord) ended(failure error, nowMs int64) runRecord {
 		r.Error = new(fmt.Sprintf("%.*s", errorCharsMax, redaction.Redact(failure.Error())))
 	}
 	return r
+}
+
+// countedAttempt returns the number of this attempt among those that count towards the retries.
+func (r runRecord) countedAttempt() uint32 {
+	return r.Attempt - min(r.Stops, r.Attempt)
 }
 
 // retryAt returns when the tick of a failed run may run again (J-4).

@@ -68,9 +68,10 @@ func (j *job) conclude(ctx context.Context, claim *Fence, record runRecord, fail
 	}
 
 	// A longer outage would have interrupted the run, and the tick would run again.
-	mayOutlast := j.repeats && record.Attempt <= outageRetries
-	if int64(record.Attempt) <= int64(j.retries) || mayOutlast && j.hasMetOutage(ctx, claim, failure) {
-		record.RetryMs = new(*record.EndedMs + j.delayAfter(record.Attempt).Milliseconds())
+	number := record.countedAttempt()
+	mayOutlast := j.repeats && number <= outageRetries
+	if int64(number) <= int64(j.retries) || mayOutlast && j.hasMetOutage(ctx, claim, failure) {
+		record.RetryMs = new(*record.EndedMs + j.delayAfter(number).Milliseconds())
 	}
 	return record
 }

@@ -33,7 +33,8 @@ ruby:
   delegated: []
   excluded:
     election/an-unhealthy-leader-resigns: the SDK gets fixes only, and its leaders have no health check
-    job/a-failed-tick-is-retried: the SDK gets fixes only, and its jobs have no retries
+    job/a-failed-tick-is-retried: &retries the SDK gets fixes only, and its jobs have no retries
+    job/a-stopped-retry-runs-again: *retries
     queue/a-rejected-message-is-not-retried: &handlers the SDK gets fixes only, and its consumers lack these options
     queue/a-hung-handler-ends-at-its-time-limit: *handlers
     queue/a-stop-costs-no-attempt: *handlers

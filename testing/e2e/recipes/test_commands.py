@@ -227,6 +227,18 @@ def test_j_13_an_operator_runs_past_ticks_again(site, member):
     assert [run[:2] for run in runs(site, 4)] == [[tick, attempt] for tick in ticks for attempt in "12"]
 
 
+def test_j_13_a_tick_that_is_still_to_run_cannot_be_requested(member):
+    start(member, "every report 1s --missed=all", RECORD)
+    until(lambda: "succeeded" in member.run("job", "list"))
+    member.run("job", "pause", "report")
+    tick = member.run("job", "next", "1s", "--limit=1").strip()
+
+    def refusal():
+        return member.run("job", "run", "report", "--tick", tick, fails=True)
+
+    until(lambda: "hasn't reached this tick" in refusal())
+
+
 def test_j_6_a_time_zone_needs_no_file(site):
     # A database that has only one zone, whatever this machine has.
     (site.folder / "zones").mkdir()

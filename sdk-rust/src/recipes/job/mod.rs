@@ -202,7 +202,12 @@ impl Job {
             && let Some(due_ms) = self.repeat_at(last, now)
         {
             let attempt = last.run.attempt.saturating_add(1);
-            return Some(NextRun { due_ms, attempt, done_ms: last.done_ms, ..NextRun::at(last.run.tick_ms) });
+            let tick_ms = last.run.tick_ms;
+            // A request for this tick is one for its retry, without the delay.
+            let request =
+                request.filter(|(requested_ms, _)| *requested_ms == tick_ms).map(|(_, kv)| kv.clone());
+            let due_ms = if request.is_some() { now } else { due_ms };
+            return Some(NextRun { tick_ms, due_ms, attempt, done_ms: last.done_ms, request });
         }
 
         // A requested run doesn't advance the schedule, so it carries over the time up to which the ticks are done.
@@ -232,7 +237,11 @@ impl Job {
     fn repeat_at(&self, last: &Record, now: i64) -> Option<i64> {
         let JobOptions { repeat, retries, .. } = self.options;
         match last.run.state {
-            RunState::Running => repeat.then_some(now),
+            RunState::Running => {
+                // A tick that has failed before is safe to run again, so an interruption doesn't end its retries.
+                let has_retry = retries > 0 && (last.is_stopped || last.counted_attempt() <= retries);
+                (repeat || (last.run.attempt > 1 && has_retry)).then_some(now)
+            }
             _ => last.retry_at(now).filter(|_| repeat || retries > 0),
         }
     }
@@ -368,6 +377,9 @@ impl Job {
             skipped_total: last.map_or(0, |last| last.skipped_total).wrapping_add(skipped.into()),
             overruns,
             is_stopped: false,
+            stops: last
+                .filter(|_| next.attempt > 1)
+                .map_or(0, |last| last.stops.saturating_add(last.is_stopped.into())),
             retry_ms: None,
             run: JobRun {
                 tick_ms: next.tick_ms,
@@ -542,6 +554,7 @@ mod tests {
             skipped_total: 0,
             overruns: None,
             is_stopped: false,
+            stops: 0,
             retry_ms: None,
             run,
         }

@@ -110,13 +110,25 @@ impl Client {
     ///
     /// # Errors
     /// Also [`InvalidArgument`](ErrorKind::InvalidArgument) if `tick_ms` is in the future, or is neither a tick of the
-    /// schedule nor that of a kept run.
+    /// schedule nor that of a kept run; `FailedPrecondition` if the job has neither run nor skipped it yet.
     pub async fn request_tick(&self, name: &str, tick_ms: i64) -> Result<()> {
         let keys = JobKeys::of(name);
         let job = self.job_with_replica(name).await?;
         if !job.runs.iter().any(|run| run.tick_ms == tick_ms) {
             let now_ms = self.checked_now_ms(keys.last.as_bytes()).await?;
             check_past_tick(&job.schedule.unwrap_or_default(), tick_ms, now_ms)?;
+
+            let [last, created] =
+                self.get_together([Get::new(&*keys.last), Get::new(&*keys.created)]).await?;
+            let done_ms = match last.first().map(Record::parse).transpose()?.flatten() {
+                Some(last) => Some(last.done()),
+                None => created.first().and_then(|created| created.value_text().parse().ok()),
+            };
+            if done_ms.is_some_and(|done_ms| tick_ms > done_ms) {
+                let text = "job hasn't reached this tick yet, and might run it twice; resume it if it's paused, and \
+                            ask again if its next run skips the tick";
+                return Err(Error::new(ErrorKind::FailedPrecondition, text));
+            }
         }
         self.put(format!("{}{tick_ms}", keys.requested_ticks), self.process()).await.map(drop)
     }

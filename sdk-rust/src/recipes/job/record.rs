@@ -132,6 +132,9 @@ pub(super) struct Record {
     /// Whether the replica has given up the run because it stops. This distinguishes a deployment from a crash.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_stopped: bool,
+    /// The earlier attempts at this tick that ended with such a stop. They cost no retry.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub stops: u32,
     /// For a failed run that is retried: the time from which its tick may run again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retry_ms: Option<i64>,
@@ -139,7 +142,16 @@ pub(super) struct Record {
     pub run: JobRun,
 }
 
+fn is_zero(count: &u32) -> bool {
+    *count == 0
+}
+
 impl Record {
+    /// Returns the number of this attempt among those that count towards the retries.
+    pub fn counted_attempt(&self) -> u32 {
+        self.run.attempt.saturating_sub(self.stops)
+    }
+
     /// Parses a stored record; `None` for `null`, the value before the first run. Fails if the key holds other data.
     pub fn parse(kv: &KeyValue) -> Result<Option<Self>> {
         if kv.value.len() <= RECORD_BYTES_MAX

@@ -120,7 +120,7 @@ async fn record_end(held: HeldLock, attempt: Attempt, error: Option<String>) {
     record.run.ended_ms = Some(ended_ms);
 
     if error.is_some() {
-        let number = record.run.attempt;
+        let number = record.counted_attempt();
         // A longer outage would have interrupted the run, and the tick would run again.
         let is_retried = number <= retries.count
             || (retries.after_outages
