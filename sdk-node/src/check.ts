@@ -105,7 +105,8 @@ export function record(name: string, value: unknown): Record<string, unknown> {
 /** Rejects unknown options, which are usually typos. */
 export function known(name: string, options: object | undefined, allowed: readonly string[]): void {
   if (options === undefined) return
-  if (options instanceof AbortSignal) throw new TypeError(`${name} must be an object; pass the signal as { signal }`)
+  if (options instanceof AbortSignal)
+    throw new TypeError(`${name} must be an object; pass the signal as { signal }`)
   for (const key of Object.keys(record(name, options))) {
     if (!allowed.includes(key))
       throw new TypeError(`unknown option ${key} in ${name}; expected ${allowed.join(', ')}`)

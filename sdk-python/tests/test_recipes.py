@@ -344,7 +344,9 @@ async def test_q_6_no_shutdown_acknowledges_unfinished_work(
         assert message.attempt == 2
 
 
-def test_q_7_the_end_of_a_blocking_client_lets_the_work_of_other_threads_finish(store: Store, name: str) -> None:
+def test_q_7_the_end_of_a_blocking_client_lets_the_work_of_other_threads_finish(
+    store: Store, name: str
+) -> None:
     started, may_end = threading.Event(), threading.Event()
 
     def work(_message: sync.Message) -> None:

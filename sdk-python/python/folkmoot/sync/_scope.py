@@ -25,7 +25,7 @@ from ._txn import Txn
 STOP_WAIT = 2.0
 """Seconds after its grace in which the work of another thread must end and release its claim."""
 _loops: dict[threading.Event, tuple[object, native.Claims]] = {}
-"""The running recipes whose work has threads, each with its client's ``stops``. The event is set at their end."""
+"""The running recipes whose work has threads, with their client's ``stops``. Their end sets the event."""
 
 log = logging.getLogger("folkmoot")
 
