@@ -367,8 +367,8 @@ func (j *job) nextRun(g *group, last *runRecord, now int64) (next nextRun, exist
 	if dueMs, isRepeated := j.repeatAt(last, now); isRepeated {
 		next = nextRun{tickMs: last.TickMs, dueMs: dueMs, attempt: oneMore(last.Attempt), doneMs: last.DoneMs}
 		// A request for this tick is one for its retry, without the delay.
-		if request != nil && requestedMs == last.TickMs {
-			next.dueMs, next.request = now, request
+		if next.request = g.view.Get(j.keys.requestedTicks + strconv.FormatInt(last.TickMs, 10)); next.request != nil {
+			next.dueMs = now
 		}
 		return next, true
 	}

@@ -7,11 +7,12 @@ import contextlib
 import sys
 import textwrap
 import threading
+import time
 from typing import Any
 
 import pytest
 
-from folkmoot import Client, Closed, FailedPrecondition, Message, Partition, Stm, Tick, sync
+from folkmoot import CallCancelled, Client, Closed, FailedPrecondition, Message, Partition, Stm, Tick, sync
 
 from .conftest import PATIENCE, eventually_sync, run_script
 from .testd import Store
@@ -369,3 +370,36 @@ def test_q_7_the_end_of_a_blocking_client_lets_the_work_of_other_threads_finish(
         thread.join()
     with sync.Client(store.endpoint) as other:
         assert not list(other.get_prefix(f"{name}/items/"))
+
+
+@pytest.mark.parametrize("grace", [0, 2.5])
+def test_q_7_work_in_another_thread_that_outlasts_its_grace_is_stopped_before_the_close(
+    store: Store, name: str, grace: float
+) -> None:
+    started = threading.Event()
+    errors = []
+
+    def work(message: sync.Message) -> None:
+        started.set()
+        try:
+            while True:
+                message.check()
+                time.sleep(0.01)
+        except Exception as error:
+            errors.append(error)
+            raise
+
+    def consume() -> None:
+        with contextlib.suppress(Closed):
+            client.consume(name, work, grace=grace)
+
+    with sync.Client(store.endpoint) as client:
+        client.enqueue(name, "task")
+        thread = threading.Thread(target=consume)
+        thread.start()
+        assert started.wait(PATIENCE)
+
+    thread.join()
+    assert [type(error) for error in errors] == [CallCancelled]
+    with sync.Client(store.endpoint) as other:
+        assert not list(other.get_prefix(f"{name}/claims/"))

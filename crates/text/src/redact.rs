@@ -34,13 +34,13 @@ const FORMS: [&str; 9] = [
 /// these, such as `token=NAME`.
 const SETTING_FORMS: [&str; 6] = [
     // A variable or a keyword argument.
-    r#"(?<before>(?i-u:password|passwd|pwd|_pass|secret|token|(?:api|access|secret|private)[_-]?key) ?= ?)(?:'[^'\n]*'|\\?"[^"\n]*"|[^ \n;&"']+)"#,
+    r#"(?<before>(?i-u:password|passwd|passphrase|pwd|_pass|secret|token|(?:api|access|account|secret|private)[_-]?key) ?= ?)(?:b?'[^'\n]*'|\\?"[^"\n]*"|[^ \n;&"']+)"#,
     // A quoted value in a map, or after a flag in a list of words.
-    r#"(?<before>(?i-u:password|passwd|pwd|_pass|secret|token|(?:api|access|secret|private)[_-]?key)(?:\\?["'])?: ?|--password\\?["'], ?)(?:'[^'\n]*'|\\?"[^"\n]*")"#,
+    r#"(?<before>(?i-u:password|passwd|passphrase|pwd|_pass|secret|token|(?:api|access|account|secret|private)[_-]?key)(?:\\?["'])?: ?|--password\\?["'], ?)(?:b?'[^'\n]*'|\\?"[^"\n]*")"#,
     // Without quotes, only letters are a part of a sentence, as in `cannot read the password: no such file`.
-    r"(?<before>(?i-u:password|passwd): )[^ \n]*[^[:alpha:] \n,.:;][^ \n]*",
-    // A flag of a command.
-    r#"(?<before>--password |(?:-u|--user)(?:\\?["'],)? (?:\\?["'])?[^ \n:"']+:)[^ \n"']+"#,
+    r"(?<before>(?i-u:password|passwd|api-key|-token): )[^ \n]*[^[:alpha:] \n,.:;)][^ \n]*",
+    // A flag of a command, or an element of XML.
+    r#"(?<before>--password |<password>|["']-p|(?:-u|--user)(?:\\?["'],)? (?:\\?["'])?[^ \n:"']+:)[^ \n"']+"#,
     // A header of HTTP.
     r"(?<before>(?i-u:authorization)[^[:alnum:]\n]{1,8}(?i-u:basic|bearer|token) )[[:word:]+/=.~-]+",
     // A URL in JSON that escapes its slashes.
@@ -124,9 +124,12 @@ mod tests {
 
     #[test]
     fn a_sentence_about_a_password_is_unchanged() {
-        for text in
-            ["cannot read the password: no such file", "invalid token: expired", "password_file=/run/a"]
-        {
+        for text in [
+            "cannot read the password: no such file",
+            "invalid token: expired",
+            "password_file=/run/a",
+            "(using password: YES)",
+        ] {
             assert_eq!(redact_settings(text), text);
         }
     }
@@ -143,6 +146,7 @@ mod tests {
                 "password: CANARY2",
                 "['curl', '-u', 'app:CANARY', '--password', 'CANARY']",
                 "mysql --password CANARY",
+                "['mysql', '-pCANARY'] {'password': b'CANARY'} X-Api-Key: CANARY2 AccountKey=CANARY",
                 "{'Authorization': 'Bearer CANARY'}",
                 r"postgres:\/\/app:CANARY@db",
             ] {

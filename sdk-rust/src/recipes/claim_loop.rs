@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::fmt::Display;
 use std::pin::pin;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::future::{join_all, select_all};
@@ -71,6 +72,8 @@ pub struct Claims {
     working: Working,
     /// Time for which [`Claims::drain`] waits.
     grace: Duration,
+    /// Whether a drain has waited in vain. A further one must not grant the grace again.
+    has_grace_passed: AtomicBool,
 }
 
 #[doc(hidden)]
@@ -82,7 +85,14 @@ impl Claims {
         } else {
             check_name(name)?
         }
-        Ok(Self { client: client.clone(), name: name.to_owned(), source, working: Working::default(), grace })
+        Ok(Self {
+            client: client.clone(),
+            name: name.to_owned(),
+            source,
+            working: Working::default(),
+            grace,
+            has_grace_passed: AtomicBool::new(false),
+        })
     }
 
     /// Waits for the next claim, also through outages and losses. Partitions move only while a call is pending.
@@ -137,12 +147,13 @@ impl Claims {
     pub async fn drain(&self) {
         // A closed client has lost all claims, so there is nothing to wait for.
         let Ok(connections) = self.client.connections() else { return };
-        if self.grace.is_zero() {
+        if self.grace.is_zero() || self.has_grace_passed.load(Ordering::Relaxed) {
             return;
         }
 
         let ended = async { tokio::time::timeout(self.grace, self.working.all_ended()).await };
         if runtime::within(&connections.handle, ended).await.is_err() {
+            self.has_grace_passed.store(true, Ordering::Relaxed);
             tracing::warn!(name = self.name, grace = ?self.grace, "run has not ended within the grace, interrupting it");
         }
     }

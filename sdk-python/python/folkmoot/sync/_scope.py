@@ -12,7 +12,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable
 from contextlib import suppress
 from types import TracebackType
-from typing import NoReturn, TypeVar
+from typing import NamedTuple, NoReturn, TypeVar
 
 from .. import _encode as enc
 from .. import _native as native
@@ -24,8 +24,19 @@ from ._txn import Txn
 
 STOP_WAIT = 2.0
 """Seconds after its grace in which the work of another thread must end and release its claim."""
-_loops: dict[threading.Event, tuple[object, native.Claims]] = {}
-"""The running recipes whose work has threads, with their client's ``stops``. Their end sets the event."""
+
+
+class _Loop(NamedTuple):
+    """A running recipe."""
+
+    stops: object
+    """Identifies its client."""
+    claims: native.Claims
+    interrupt: Callable[[], None]
+
+
+_loops: dict[threading.Event, _Loop] = {}
+"""Each event is set when its recipe ends."""
 
 log = logging.getLogger("folkmoot")
 
@@ -165,14 +176,15 @@ def until_done(claims: native.Claims, kind: type[E], work: Callable[[E], T]) -> 
 
 def wait_for_stops(stops: object) -> None:
     """Stop the recipes that other threads run, and wait for them. Python interrupts only the main thread."""
-    loops = {ended: claims for ended, (owner, claims) in _loops.copy().items() if owner is stops}
+    loops = {ended: loop for ended, loop in _loops.copy().items() if loop.stops is stops}
     drains = []
-    for claims in loops.values():
+    for loop in loops.values():
         with suppress(FolkmootError):
-            drains.append(claims.drain())
-    for drain in drains:
+            drains.append((loop.claims.drain(), loop))
+    for drain, loop in drains:
         with suppress(FolkmootError):
             settle(drain)
+        loop.interrupt()
 
     deadline = time.monotonic() + STOP_WAIT
     for ended in loops:
@@ -261,15 +273,22 @@ def for_each_claim(
         with suppress(FolkmootError):
             settle(claims.leave())
 
+    def interrupt() -> None:
+        if in_this_thread is not None:
+            in_this_thread._stop()
+
+    in_this_thread: E | None = None
     ended = threading.Event()
     try:
+        _loops[ended] = _Loop(stops, claims, interrupt)
         if needs_threads:
-            _loops[ended] = stops, claims
             # The drain ends the loop. Interrupting it would lose a tick whose claim is in flight (J-11).
             with on_cancel(claims.drain):
                 shield(claim_all)
         while True:
-            serve(kind(settle(claims.claim())))
+            in_this_thread = kind(settle(claims.claim()))
+            serve(in_this_thread)
+            in_this_thread = None
     finally:
         try:
             stop_all()

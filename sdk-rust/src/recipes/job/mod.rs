@@ -205,7 +205,7 @@ impl Job {
             let tick_ms = last.run.tick_ms;
             // A request for this tick is one for its retry, without the delay.
             let request =
-                request.filter(|(requested_ms, _)| *requested_ms == tick_ms).map(|(_, kv)| kv.clone());
+                group.view.get(format!("{}{tick_ms}", self.keys.requested_ticks).as_bytes()).cloned();
             let due_ms = if request.is_some() { now } else { due_ms };
             return Some(NextRun { tick_ms, due_ms, attempt, done_ms: last.done_ms, request });
         }
