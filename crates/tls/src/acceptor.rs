@@ -3,8 +3,10 @@
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use folkmoot_trust::Trust;
 use tokio::sync::Semaphore;
 use tokio_rustls::rustls::server::NoServerSessionStorage;
 use tokio_rustls::rustls::sign::SingleCertAndKey;
@@ -12,6 +14,7 @@ use tokio_rustls::rustls::{self, ServerConfig};
 use tokio_rustls::{LazyConfigAcceptor, TlsStream};
 
 use crate::certificate::Certificate;
+use crate::clients::{ClientCertificates, Clients};
 use crate::error::{TlsError, explain};
 use crate::files::{Identity, SettingFile};
 use crate::options::{TlsOptions, TlsProtocol};
@@ -107,6 +110,11 @@ impl Acceptor {
         TlsState { is_unusable, ..tls.settings.current().expiries.clone() }
     }
 
+    /// Returns the state of the clients' certificates at `now`, in seconds since 1970. Visits each of them.
+    pub fn client_certificates(&self, now: i64) -> ClientCertificates {
+        self.tls.as_ref().map(|tls| tls.clients.survey(now)).unwrap_or_default()
+    }
+
     /// Performs the handshake of an accepted connection. Call it in the connection's own task, not in the accept loop.
     ///
     /// # Errors
@@ -133,12 +141,14 @@ struct Handshakes {
     permits: Semaphore,
     timeout: Duration,
     revocations: Arc<Revocations>,
+    clients: Arc<Clients>,
 }
 
 /// Settings loaded from the certificate, key and CA files.
 struct Settings {
     config: Arc<ServerConfig>,
     expiries: TlsState,
+    trust: Option<Trust>,
 }
 
 impl Handshakes {
@@ -158,8 +168,12 @@ impl Handshakes {
         let options = options.clone();
         let revoked = Arc::clone(&revocations);
         let make = move || Settings::load(&options, &protocol, &identity, &revoked, &alpn);
-        let settings = Reloaded::start(files, make, |_| ())?;
-        Ok(Self { settings, permits, timeout, revocations })
+        let clients = Arc::new(Clients::default());
+        let connected = Arc::clone(&clients);
+        let changed =
+            move |settings: &Settings| settings.trust.iter().for_each(|trust| connected.check_with(trust));
+        let settings = Reloaded::start(files, make, changed)?;
+        Ok(Self { settings, permits, timeout, revocations, clients })
     }
 
     async fn perform(&self, socket: Socket) -> Result<Stream, AcceptError> {
@@ -177,8 +191,15 @@ impl Handshakes {
         let (result, Remote { certificate, chain }) = with_remote(handshake).await;
         let result = result.and_then(|stream| Ok((stream, self.revocations.register(&chain)?)));
         match result.map_err(AcceptError::from) {
-            Ok((stream, open)) => Ok(Stream::encrypted(TlsStream::Server(stream), certificate, open)),
-            Err(AcceptError::Refused { reason, .. }) => Err(AcceptError::Refused { reason, certificate }),
+            Ok((stream, open)) => {
+                let (_, connection) = stream.get_ref();
+                let in_use = connection.peer_certificates().and_then(|chain| self.clients.add(chain));
+                Ok(Stream::encrypted(TlsStream::Server(stream), certificate, open).holding(in_use))
+            }
+            Err(AcceptError::Refused { reason, .. }) => {
+                self.clients.refused.fetch_add(certificate.is_some().into(), Ordering::Relaxed);
+                Err(AcceptError::Refused { reason, certificate })
+            }
             Err(error) => Err(error),
         }
     }
@@ -195,7 +216,7 @@ impl Settings {
         let Protocol { provider, versions } = protocol;
         let key = identity.load(provider)?;
         identity.warn_unless_valid(&key);
-        let expiries = Credentials::load(options, Some(identity), provider)?.expiries;
+        let Credentials { expiries, trust, .. } = Credentials::load(options, Some(identity), provider)?;
 
         let builder = ServerConfig::builder_with_provider(Arc::clone(provider))
             .with_protocol_versions(versions)
@@ -215,6 +236,6 @@ impl Settings {
             config.session_storage = Arc::new(NoServerSessionStorage {});
             config.send_tls13_tickets = 0;
         }
-        Ok(Self { config: Arc::new(config), expiries })
+        Ok(Self { config: Arc::new(config), expiries, trust })
     }
 }

@@ -15,6 +15,7 @@
 
 mod acceptor;
 mod certificate;
+mod clients;
 mod connector;
 mod error;
 mod files;
@@ -36,6 +37,7 @@ mod verify;
 
 pub use acceptor::{AcceptError, Acceptor};
 pub use certificate::Certificate;
+pub use clients::ClientCertificates;
 pub use connector::Connector;
 pub use error::{TlsError, explain};
 pub use https::{https_config, https_config_from_pem};

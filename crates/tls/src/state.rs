@@ -75,7 +75,7 @@ impl TlsState {
 #[derive(Default)]
 pub(crate) struct Credentials {
     chain: Vec<CertificateDer<'static>>,
-    trust: Option<Trust>,
+    pub trust: Option<Trust>,
     /// The part of the state that depends only on the content of the files.
     pub expiries: TlsState,
 }

@@ -2,12 +2,14 @@
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_rustls::TlsStream;
 
 use crate::certificate::Certificate;
+use crate::clients::InUse;
 use crate::revocation::OpenConnection;
 use crate::socket::Socket;
 
@@ -18,6 +20,7 @@ pub struct Stream {
     io: Io,
     certificate: Option<Certificate>,
     open: Option<OpenConnection>,
+    _in_use: Option<Arc<InUse>>,
 }
 
 enum Io {
@@ -33,7 +36,7 @@ impl Stream {
     pub fn plain(socket: impl Into<Socket>) -> io::Result<Self> {
         let socket = socket.into();
         socket.set_nodelay()?;
-        Ok(Self { io: Io::Plain(socket), certificate: None, open: None })
+        Ok(Self { io: Io::Plain(socket), certificate: None, open: None, _in_use: None })
     }
 
     pub(crate) fn encrypted(
@@ -41,7 +44,12 @@ impl Stream {
         certificate: Option<Certificate>,
         open: Option<OpenConnection>,
     ) -> Self {
-        Self { io: Io::Tls(Box::new(stream)), certificate, open }
+        Self { io: Io::Tls(Box::new(stream)), certificate, open, _in_use: None }
+    }
+
+    /// Makes a client's certificate count as in use while this connection is open.
+    pub(crate) fn holding(self, in_use: Option<Arc<InUse>>) -> Self {
+        Self { _in_use: in_use, ..self }
     }
 
     /// Returns whether the connection uses TLS.

@@ -303,6 +303,12 @@ metrics! {
         |view, out| for tls in &view.diagnostics.tls {
             out.labelled(&[&tls.purpose], tls.unusable || tls.untrusted);
         };
+    "folkmoot_client_certificates_expiring" Gauge [] "Certificates of connected clients that expire soon, or have expired." =>
+        |view, out| out.value(view.client_certificates.expiring);
+    "folkmoot_client_certificates_refused_total" Counter [] "Handshakes of clients that have failed with a certificate." =>
+        |view, out| out.value(view.client_certificates.refused);
+    "folkmoot_client_certificates_untrusted" Gauge [] "Certificates of connected clients whose authority is no longer trusted." =>
+        |view, out| out.value(view.client_certificates.untrusted);
     "folkmoot_connections" Gauge [] "Open connections of clients." =>
         |view, out| out.value(view.sum(|runtime| runtime.connections.get()));
     "folkmoot_data_damaged" Gauge [] "Whether this member has found damage in its data that is not repaired yet." =>

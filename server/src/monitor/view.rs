@@ -11,6 +11,7 @@ use folkmoot_core::watch::HubStats;
 use folkmoot_prometheus::write_metric;
 use folkmoot_proto::etcdserverpb::Diagnostics;
 use folkmoot_storage::DiskSpace;
+use folkmoot_tls::ClientCertificates;
 use http::{HeaderValue, Response, StatusCode, header};
 
 use super::table::METRICS;
@@ -52,6 +53,8 @@ pub struct View<'a> {
     pub disk: Option<DiskSpace>,
     /// The problems of applications, if this member scans them.
     pub last_scan: Option<LastScan>,
+    /// The certificates of its clients.
+    pub client_certificates: ClientCertificates,
     /// Resources of the process.
     pub process: ProcessUsage,
 }
@@ -73,7 +76,13 @@ impl<'a> View<'a> {
         let is_leader = node.status().leader() == Some(node.member_id());
         let last_scan = if is_leader { metrics.problems.lock().clone() } else { None };
 
+        let of_clients = metrics.tls.iter().find(|(purpose, ..)| *purpose == "client");
+        let now = jiff::Timestamp::now().as_second();
+
         let view = Self {
+            client_certificates: of_clients
+                .map(|(_, acceptor, _)| acceptor.client_certificates(now))
+                .unwrap_or_default(),
             node,
             last_scan,
             status: node.status(),

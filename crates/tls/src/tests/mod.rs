@@ -116,6 +116,35 @@ async fn client_and_server_see_each_others_verified_certificate() {
 }
 
 #[tokio::test]
+async fn the_certificate_of_an_open_connection_counts_once_it_would_fail_the_next_handshake() {
+    let pki = TestPki::new();
+    let trusted = pki.folder.path().join("trusted.pem");
+    fs::copy(pki.authority.certificate(), &trusted).unwrap();
+    let acceptor = acceptor(&TlsOptions { trusted_ca_file: Some(trusted.clone()), ..pki.server() });
+    let connector = connector(&pki.client());
+    let counts = |now| {
+        let state = acceptor.client_certificates(now);
+        [state.expiring, state.untrusted, state.refused]
+    };
+
+    let connections = [shake(&acceptor, &connector).await, shake(&acceptor, &connector).await];
+    assert_eq!(counts(0), [0, 0, 0]);
+    assert_eq!(counts(i64::MAX), [1, 0, 0]);
+
+    fs::copy(Authority::create(pki.folder.path(), "other").certificate(), &trusted).unwrap();
+    let noticed = async {
+        while counts(0) != [0, 1, 0] {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(60), noticed).await.unwrap();
+
+    drop(connections);
+    assert!(shake(&acceptor, &connector).await.0.is_err());
+    assert_eq!(counts(i64::MAX), [0, 0, 1]);
+}
+
+#[tokio::test]
 async fn an_invalid_client_certificate_is_refused_with_its_subject() {
     let pki = TestPki::new();
     let other = Authority::create(pki.folder.path(), "other");
