@@ -37,10 +37,11 @@ impl Logins<'_> {
         self.client.connections()?.unary(CallOptions::read(), pb::WhoAmIRequest {}, rpc).await
     }
 
-    /// Ends all logins of this client's user. A client that still has a valid token logs in again.
+    /// Ends this client's login, and for the user of an issuer all other logins too. A client that still has valid
+    /// credentials logs in again.
     ///
     /// # Errors
-    /// `FailedPrecondition` for a user with a password or a certificate.
+    /// `FailedPrecondition` for a certificate or a signed token, and on etcd.
     pub async fn log_out(self) -> Result<()> {
         let rpc = |channel, request| async move { LoginsClient::new(channel).log_out(request).await };
         self.client.connections()?.unary(CallOptions::idempotent(), pb::LogOutRequest {}, rpc).await.map(drop)

@@ -2191,7 +2191,7 @@ pub mod logins_client {
             req.extensions_mut().insert(GrpcMethod::new("folkmootpb.Logins", "WhoAmI"));
             self.inner.unary(req, path, codec).await
         }
-        /// Ends all logins of the caller's user. Fails with FAILED_PRECONDITION for a user with a password or a certificate.
+        /// Ends the caller's login, or all of an issuer's user. Fails with FAILED_PRECONDITION without a simple token.
         pub async fn log_out(
             &mut self,
             request: impl tonic::IntoRequest<super::LogOutRequest>,
@@ -2311,7 +2311,7 @@ pub mod logins_server {
             &self,
             request: tonic::Request<super::WhoAmIRequest>,
         ) -> std::result::Result<tonic::Response<super::WhoAmIResponse>, tonic::Status>;
-        /// Ends all logins of the caller's user. Fails with FAILED_PRECONDITION for a user with a password or a certificate.
+        /// Ends the caller's login, or all of an issuer's user. Fails with FAILED_PRECONDITION without a simple token.
         async fn log_out(
             &self,
             request: tonic::Request<super::LogOutRequest>,

@@ -10,7 +10,7 @@ use tonic::{Request, Response, Status};
 use super::{Answer, caller_of, user_changes};
 use crate::auth::managed::{self, NAME_RULE, Origin};
 use crate::auth::token_expiry::warns_at;
-use crate::auth::{Decision, LoginEnd};
+use crate::auth::{Decision, LoginEnd, end_of_login};
 use crate::limits::despite_cancellation;
 use crate::member::NodeHandle;
 use crate::upkeep::{delete_token_use, list_tokens};
@@ -130,13 +130,21 @@ impl pb::logins_server::Logins for Logins {
         let caller = caller_of(&request);
         let state = self.state("LogOut", &caller, &Call::Inspect).await?;
         let Caller::User(identity) = caller else { return Err(status(Error::AuthNotEnabled)) };
-        if !managed::is_managed(&state, &identity.name) {
-            return Err(Status::failed_precondition(
-                "folkmoot: this login ends with a change of the password",
-            ));
+        let authenticator = self.node.authenticator();
+
+        // Applications may share a password or an API token with a person, so their logins stay.
+        if !managed::is_managed(&state, &identity.name)
+            || identity.name.starts_with(managed::TOKEN_USER_PREFIX)
+        {
+            let Some(command) = end_of_login(request.metadata().as_ref(), authenticator) else {
+                return Err(Status::failed_precondition(
+                    "folkmoot: a certificate or a signed token has no logout",
+                ));
+            };
+            self.node.propose(&Caller::Anonymous, command).await?;
+            return Ok(Response::new(pb::LogOutResponse {}));
         }
 
-        let authenticator = self.node.authenticator();
         let permit = authenticator.user_change_permit(&authenticator.tenant_of(&identity.name)).await;
         // An earlier logout may have ended this login during the wait.
         authenticator.check_user(&Caller::User(identity.clone())).map_err(status)?;

@@ -112,6 +112,13 @@ impl LoginEnd {
     }
 }
 
+/// Returns the command that ends the login of a request; `None` unless it has a simple token.
+pub fn end_of_login(headers: &HeaderMap, logins: &Authenticator) -> Option<Command> {
+    let hash = tokens::hash_of(token_of(headers)?);
+    logins.tokens.keep_alive(&hash)?;
+    Some(folkmoot_core::codec::auth::login_updates(&[(hash, folkmoot_core::auth::LoginUpdate::Revoked)]))
+}
+
 /// Returns the time that is left until `seconds` since 1970.
 fn time_until(seconds: i64) -> Duration {
     let end = Duration::from_secs(seconds.try_into().unwrap_or(0));

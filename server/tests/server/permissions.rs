@@ -29,7 +29,7 @@ use crate::common::{TestServer, bytes, put_request, watch_key};
 
 /// The stream ends without a response or an error, as in etcd.
 const ENDED: &str = "(ended)";
-const NO_LOGOUT: &str = "folkmoot: this login ends with a change of the password";
+const LOG_OUT: &str = "/folkmootpb.Logins/LogOut";
 
 /// The test users. `none` has no permissions. `reader` can read `k/`, `q/` and `r/`. `writer` can write `k/`, and can
 /// both read and write `q/`.
@@ -227,11 +227,7 @@ fn table() -> Vec<(&'static str, Bytes, Outcomes)> {
         row("/folkmootpb.Upgrade/Finalize", &FinalizeRequest {}, ROOT),
         row("/folkmootpb.Logins/Issuers", &IssuersRequest {}, ALL),
         row("/folkmootpb.Logins/WhoAmI", &WhoAmIRequest {}, ANY_USER),
-        row(
-            "/folkmootpb.Logins/LogOut",
-            &LogOutRequest {},
-            [NO_USER, BAD_TOKEN, NO_LOGOUT, NO_LOGOUT, NO_LOGOUT, NO_LOGOUT],
-        ),
+        row(LOG_OUT, &LogOutRequest {}, ANY_USER),
         row(
             "/folkmootpb.Logins/TokenCreate",
             &TokenCreateRequest { name: name(), roles: vec!["reader".into()], ttl_seconds: 60 },
@@ -423,7 +419,16 @@ async fn each_call_admits_only_the_callers_listed_in_the_table() {
     let mut wrong = Vec::new();
     for (path, message, outcomes) in &table {
         for ((caller, token), expected) in callers.iter().zip(outcomes) {
+            // A logout ends its own token, and the other rows show that it ends no other.
+            let mut token = token.clone();
+            if *path == LOG_OUT && expected.is_empty() {
+                let login = pb::AuthenticateRequest { name: (*caller).into(), password: (*caller).into() };
+                token = Some(auth.authenticate(login).await.unwrap().into_inner().token);
+            }
             let found = outcome(&channel, path, message, token.as_deref()).await;
+            if *path == LOG_OUT && expected.is_empty() {
+                assert_eq!(outcome(&channel, path, message, token.as_deref()).await, BAD_TOKEN);
+            }
             if found != *expected {
                 wrong.push(format!("{path} by {caller}: {found:?}, expected {expected:?}"));
             }
