@@ -116,6 +116,7 @@ impl Agent {
         tasks.spawn(maintain_disk(disk.clone(), api.local.clone()));
         tasks.spawn(api.local.clone().report_unpublished());
         tasks.spawn(api.local.clone().report_node());
+        tasks.spawn(api.local.clone().serve_maintenance(client.clone()));
         tasks.spawn(api.clone().maintain_sessions());
         tasks.spawn(api.clone().leave_on_request());
         if let Some(token_file) = &api.access.token_file {

@@ -464,3 +464,37 @@ def test_the_parts_that_are_left_out_are_named(stage):
     for path, name in parts.items():
         response = stage.api(f"/v1/{path}")
         assert response.status == 501 and name in response.body
+
+
+@both_stores
+def test_an_operator_begins_and_ends_the_maintenance_of_a_host_through_the_store(stage):
+    stage.start_agent()
+    stage.register(Name="web", Port=80)
+    stage.wait_for_node()
+
+    stage.cli("registry", "maintenance", "N1", "--reason=reboot")
+    assert health_for_sdks(stage, "web/web@n1") == "MAINTENANCE"
+    stage.cli("registry", "drain", "web", "web@n1")
+    assert stage.cli("registry", "drain", "web", "web@n1", "--undo") == "web@n1 is maintenance\n"
+    stage.cli("registry", "maintenance", "n1", "--undo")
+    assert health_for_sdks(stage, "web/web@n1") == "UP"
+
+    kill(stage.agent)
+    for host, cause in ("n1", "hasn't confirmed"), ("n9", "no agent runs"):
+        refused = subprocess.run([*stage.client, "registry", "maintenance", host], capture_output=True, check=False)
+        assert refused.returncode == 1
+        assert cause in refused.stderr.decode()
+    stage.start_agent()
+    assert "_node_maintenance" not in checks(stage, "n1")
+
+
+def test_a_drain_outlasts_the_expiry_of_its_agent(stage):
+    stage.start_agent()
+    stage.register(Name="web", Port=80)
+    stage.cli("registry", "drain", "web", "web@n1")
+
+    kill(stage.agent)
+    stage.cli("lease", "revoke", f"{stored(stage, 'services/default/web/web@n1')['lease']:x}")
+    stage.start_agent()
+    until(lambda: stage.cli("get", "services/default/web/web@n1"))
+    assert health_for_sdks(stage, "web/web@n1") == "DRAINING"

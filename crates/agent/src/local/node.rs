@@ -5,20 +5,24 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use folkmoot_client::ErrorKind;
-use folkmoot_client::recipes::registry::{CheckStatus, Health, Instance};
+use folkmoot_client::recipes::registry::{
+    CheckStatus, Health, HostMaintenance, Instance, MaintenanceRequest,
+};
+use folkmoot_client::{Client, ErrorKind};
 use tokio::sync::broadcast;
 use tokio::time::{sleep, timeout};
 
 use super::LocalServices;
 use super::table::{Local, Table};
 use crate::catalog::{View, nodes};
-use crate::definition::node::{Meta, NODE_MAINTENANCE};
+use crate::definition::node::{Meta, NODE_FROM_API, NODE_MAINTENANCE};
 use crate::details::{CheckDetails, NodeDetails, StatedCheck};
 use crate::error::exceeds_quota;
 use crate::metrics::NODE_UNPUBLISHED_SINCE;
 
 const CONFIRM_EVERY: Duration = Duration::from_secs(5);
+/// Each denial adds a line to the audit log.
+const DENIED_PAUSE: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Default, PartialEq)]
 pub struct Node {
@@ -138,6 +142,28 @@ impl LocalServices {
     /// Waits until the first attempt to write the record of the node has ended.
     pub async fn node_announced(&self) {
         let _ = self.is_announced.subscribe().wait_for(|is_announced| *is_announced).await;
+    }
+
+    /// Begins and ends the maintenance when an operator asks for it through the store. Runs for the life of the agent.
+    pub async fn serve_maintenance(self: Arc<Self>, client: Client) {
+        if self.node_group.is_none() {
+            return std::future::pending().await;
+        }
+        let requests = HostMaintenance::of(&client, self.namespace.layout.namespace(), &self.node);
+        let this = &self;
+        let comply = |MaintenanceRequest { enable, reason }| async move {
+            // The store has checked that the operator may write the records of this host.
+            let outcome = this.set_maintenance(NODE_FROM_API, enable, &reason, &|_| Ok(())).await;
+            outcome
+                .inspect_err(|error| tracing::warn!(%error, "cannot change the maintenance of the node"))
+                .is_ok()
+        };
+        loop {
+            // `report_node` logs outages and a missing permission.
+            let is_denied =
+                requests.serve(comply).await.is_err_and(|error| error.kind() == ErrorKind::PermissionDenied);
+            sleep(if is_denied { DENIED_PAUSE } else { CONFIRM_EVERY }).await;
+        }
     }
 
     /// Reports since when and why the record of the node is missing or old. Runs for the life of the agent.

@@ -1,4 +1,4 @@
-//! The service registry: `registry register`, `list`, `watch`, `drain` and `expect`.
+//! The service registry: `registry register`, `list`, `watch`, `drain`, `maintenance` and `expect`.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -7,8 +7,8 @@ use std::time::Duration;
 use clap::{Args, Subcommand, ValueEnum};
 use folkmoot_agent::checks::exit_reason;
 use folkmoot_client::recipes::registry::{
-    Health, Instance, OnConflict, Registration, RegistrationEvent, Registry, ServiceEvent, ServiceSummary,
-    Subscription,
+    Health, HostMaintenance, Instance, MaintenanceRequest, OnConflict, Registration, RegistrationEvent,
+    Registry, ServiceEvent, ServiceSummary, Subscription,
 };
 use folkmoot_oncall::{Subject, notes};
 use serde_json::{Value, json as value};
@@ -93,6 +93,24 @@ Examples:
         ids: Vec<String>,
         /// End the drain; an instance whose check fails stays down
         #[arg(long)]
+        undo: bool,
+    },
+    /// Take a host's instances out of load balancing (experimental)
+    ///
+    /// Waits until the agent has confirmed it. The maintenance lasts until you use --undo, also across a
+    /// reboot. Instances that an SDK has registered need `registry drain`.
+    #[command(after_help = "\
+Examples:
+  folkmoot registry maintenance web-1 --reason reboot
+  folkmoot registry maintenance web-1 --undo")]
+    Maintenance {
+        /// Host, as in the --node of its agent
+        host: String,
+        /// Reason that its instances show
+        #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
+        reason: String,
+        /// End the maintenance
+        #[arg(long, conflicts_with = "reason")]
         undo: bool,
     },
     /// Declare the least number of healthy instances; fewer are a problem
@@ -254,6 +272,14 @@ impl RegistryArgs {
             RegistryCommand::Drain { service, ids, undo } => {
                 let health = if undo { Health::Up } else { Health::Draining };
                 set_health(context, &registry.await?, &namespace, &service, &ids, health).await
+            }
+            RegistryCommand::Maintenance { host, reason, undo } => {
+                let maintenance = HostMaintenance::of(&context.store().await?, &namespace, &host);
+                maintenance.request(&MaintenanceRequest { enable: !undo, reason }).await?;
+                let line = format!("Host {host} is {}in maintenance", if undo { "no longer " } else { "" });
+                context
+                    .printer
+                    .print(|| plain::lines([line]), || value!({ "host": host, "in_maintenance": !undo }))
             }
             RegistryCommand::Expect { service, min } => {
                 expect(context, &Subject::in_registry(&namespace, &service), min).await

@@ -5,12 +5,13 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use serde_json::json;
 
 use super::instance::Health;
 use crate::client::Client;
 use crate::error::{ErrorKind, Result};
-use crate::kv::{Compare, Delete, Is, Put, Txn};
+use crate::kv::{Compare, Delete, Get, GetResponse, Is, Put, Txn};
 use crate::recipes::catalog::CATALOG_PREFIX;
 
 /// Interval at which a drained instance renews its note.
@@ -25,6 +26,10 @@ pub(super) struct DrainNote<'a> {
     key: String,
 }
 
+fn noted(response: &GetResponse) -> Option<Health> {
+    serde_json::from_slice::<Health>(&response.first()?.value).ok().filter(|health| health.is_paused())
+}
+
 impl<'a> DrainNote<'a> {
     pub fn of(client: &'a Client, record_key: &'a str) -> Self {
         let (folder, id) = record_key.rsplit_once('/').unwrap_or_default();
@@ -37,8 +42,18 @@ impl<'a> DrainNote<'a> {
             Err(error) if error.kind() == ErrorKind::PermissionDenied => return Ok(None),
             response => response?,
         };
-        let noted = response.first().and_then(|kv| serde_json::from_slice::<Health>(&kv.value).ok());
-        Ok(noted.filter(|health| health.is_paused()))
+        Ok(noted(&response))
+    }
+
+    /// As [`Self::read`], for several records in one request. A client that may not read all their notes finds none.
+    pub async fn read_all(client: &Client, record_keys: &[Bytes]) -> Result<Vec<Option<Health>>> {
+        let read = |key: &Bytes| Get::new(DrainNote::of(client, &String::from_utf8_lossy(key)).key);
+        let txn = record_keys.iter().fold(Txn::new(), |txn, key| txn.and_then(read(key)));
+        match client.commit_idempotent(txn).await {
+            Ok(response) => Ok((0..record_keys.len()).map(|index| noted(response.get(index)?)).collect()),
+            Err(error) if error.kind() == ErrorKind::PermissionDenied => Ok(Vec::new()),
+            Err(error) => Err(error),
+        }
     }
 
     /// Writes, renews or deletes the note, so that it matches the `drain` that the record had at `revision`.

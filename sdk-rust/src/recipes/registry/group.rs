@@ -15,6 +15,7 @@ use serde_json::json;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep_until};
 
+use super::drain_note::{self, DrainNote};
 use super::earlier_leases::{EarlierLeases, Renewal};
 use super::instance::{Health, Instance, unique};
 use super::reason::{HealthReport, HealthSetter};
@@ -396,6 +397,7 @@ impl GroupTask {
         let mut retry_at = None;
         let mut retry_log = RetryLog::default();
         let mut received = Vec::new();
+        let mut renew_notes_at = Instant::now() + drain_note::RENEWAL_INTERVAL;
 
         loop {
             let lost = async {
@@ -414,6 +416,10 @@ impl GroupTask {
                 () = sleep_until(retry_at.unwrap_or_else(Instant::now)), if retry_at.is_some() => {
                     self.dirty.append(&mut self.failed);
                     retry_at = None;
+                }
+                () = sleep_until(renew_notes_at) => {
+                    self.renew_drain_notes();
+                    renew_notes_at = Instant::now() + drain_note::RENEWAL_INTERVAL;
                 }
                 // Ready at once, so that dirty keys are written without a wait.
                 () = async {}, if !self.dirty.is_empty() => is_due = true,
@@ -441,6 +447,16 @@ impl GroupTask {
                 backoff.reset();
                 retry_log.succeeded();
             }
+        }
+    }
+
+    /// Starts to renew the notes of the drained instances. The next renewal makes up for a failure.
+    fn renew_drain_notes(&self) {
+        for (key, entry) in &self.entries {
+            let Some(drain) = entry.operator_health.filter(|_| entry.record.is_some()) else { continue };
+            let (client, key, revision) =
+                (self.client.clone(), String::from_utf8_lossy(key).into_owned(), entry.revision);
+            tokio::spawn(async move { DrainNote::of(&client, &key).update(Some(drain), revision).await });
         }
     }
 
@@ -539,6 +555,22 @@ impl GroupTask {
                 Err(error) if is_permanent(&error) => None,
                 Err(error) => return Err(error),
             };
+
+            // The record of a drained instance may have expired during a restart.
+            let is_absent = |index| {
+                response.as_ref().and_then(|read| read.get(index)).is_some_and(|get| get.kvs.is_empty())
+            };
+            let absent = Vec::from_iter(
+                (0..keys.len()).filter(|index| is_absent(*index)).map(|index| keys[index].clone()),
+            );
+            if !absent.is_empty() {
+                for (key, drain) in absent.iter().zip(DrainNote::read_all(&self.client, &absent).await?) {
+                    if let Some(entry) = self.entries.get_mut(key) {
+                        entry.operator_health = drain.or(entry.operator_health);
+                    }
+                }
+            }
+
             for (index, key) in keys.iter().enumerate() {
                 self.unread.remove(key);
                 if let Some(get) = response.as_ref().and_then(|response| response.get(index)) {

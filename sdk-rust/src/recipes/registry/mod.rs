@@ -27,6 +27,7 @@ mod expiry;
 mod filter;
 mod group;
 pub(super) mod health;
+mod host_maintenance;
 mod instance;
 mod layout;
 mod limits;
@@ -47,6 +48,8 @@ pub use filter::Filter;
 pub use group::RegistrationGroup;
 #[doc(hidden)]
 pub use group::{encode_reported, operator_health, reported_health};
+#[doc(hidden)]
+pub use host_maintenance::{HostMaintenance, MaintenanceRequest};
 #[cfg(feature = "config")]
 pub(crate) use instance::unique;
 pub use instance::{CheckStatus, Health, Instance};
@@ -210,6 +213,7 @@ impl Registry {
                         revision = written.header.revision;
                     }
                     Record::read(kv).is_some()
+                        || (kv.lease != 0 && group::reported_health(&kv.value).is_some())
                 }
                 // A drain can also be ended while the instance restarts.
                 None if health == Health::Up && note.read().await?.is_some() => true,
@@ -237,6 +241,9 @@ impl Registry {
 
         // After a drain, a record of a group returns to the health that the group has reported.
         let (health, setter) = match group::reported_health(&kv.value) {
+            Some(reported) if health == Health::Up && reported.is_paused() => {
+                (reported, HealthSetter::Operator)
+            }
             Some(reported) if health == Health::Up => (reported, HealthSetter::Check),
             _ => (health, HealthSetter::Operator),
         };
