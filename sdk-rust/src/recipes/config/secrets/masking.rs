@@ -367,22 +367,23 @@ impl Secrets {
             return None;
         }
 
-        // A mask in the text also reaches the aliases of a secret.
-        let item = if is_yaml(path) && value.contains(&b'&') {
-            let masked = encryption::masked(path, &Bytes::copy_from_slice(value), self, |_| true);
-            masked.and_then(|masked| Placed::new(path, &masked))
-        } else {
-            Placed::new(path, value)
-        };
-        let Some(mut item) = item else { return Some(MASK.to_owned()) };
+        let Some(mut item) = self.parse_without_aliases(path, value) else { return Some(MASK.to_owned()) };
         self.hide_trees(&mut item.trees).then(|| item.text())
+    }
+
+    /// Parses an item. A mask in the text of YAML also reaches the anchor and the aliases of a secret.
+    fn parse_without_aliases(&self, path: &str, value: &[u8]) -> Option<Placed> {
+        if self.is_empty() || !is_yaml(path) || !value.contains(&b'&') {
+            return Placed::new(path, value);
+        }
+        Placed::new(path, &encryption::masked(path, &Bytes::copy_from_slice(value), self, |_| true)?)
     }
 
     /// Returns the documents of an item with their secrets hidden, each at its place in a tree of its own; `None` if the
     /// item cannot be parsed.
     #[doc(hidden)]
     pub fn documents(&self, path: &str, value: &[u8]) -> Option<Vec<Value>> {
-        let mut trees = Placed::new(path, value)?.trees;
+        let mut trees = self.parse_without_aliases(path, value)?.trees;
         if !self.is_empty() {
             self.hide_trees(&mut trees);
         }
@@ -411,18 +412,11 @@ impl Secrets {
 
     /// Like [`Self::hide_item`] for `after`, but states which secrets have changed; `None` if none has.
     fn show_changes(&self, path: &str, before: &[u8], after: &[u8]) -> Option<String> {
-        let mut item = Placed::new(path, after)?;
+        let mut item = self.parse_without_aliases(path, after)?;
         let [old, new] = [before, after].map(|text| {
             let leaves = self.leaves(path, text).unwrap_or_default();
             BTreeSet::from_iter(leaves.into_iter().map(|leaf| (leaf.place, leaf.text)))
         });
-        // The masks in the text also reach the aliases of a secret.
-        if is_yaml(path) && after.contains(&b'&') {
-            item = Placed::new(
-                path,
-                &encryption::masked(path, &Bytes::copy_from_slice(after), self, |_| true)?,
-            )?;
-        }
         if old == new || !self.hide_trees(&mut item.trees) {
             return None;
         }
