@@ -4,9 +4,8 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
-use folkmoot_client::CATALOG_PREFIX;
 use folkmoot_console::Connect;
-use folkmoot_oncall::problems::{Problem, ProblemKind, ProblemScan};
+use folkmoot_oncall::problems::{Problem, ProblemKind, ProblemScan, ROOTS};
 use folkmoot_oncall::{Scope, SubjectKind};
 use folkmoot_server::config::problems::{self as plugin, Findings, ProblemCount, ProblemMetrics};
 use futures_util::FutureExt as _;
@@ -17,7 +16,7 @@ mod work;
 
 /// Most problems of one kind that get a series of their own. Clients choose the names, and so their number.
 const NAMED_PER_KIND_MAX: usize = 100;
-/// A problem whose subject has a longer name is counted without it.
+/// A problem whose subject has a longer name gets a number instead.
 const SUBJECT_BYTES_MAX: usize = 200;
 
 /// The place for the result of one round.
@@ -40,7 +39,7 @@ struct ProblemScanner {
 
 impl plugin::ProblemScanner for ProblemScanner {
     fn prefixes(&self) -> &'static [&'static str] {
-        &[CATALOG_PREFIX, folkmoot_link::LINKS_PREFIX, "config/", "services/"]
+        &ROOTS
     }
 
     fn start(&self, connect: Connect) -> io::Result<Box<dyn plugin::ProblemScan>> {
@@ -78,7 +77,7 @@ async fn answer(mut requests: mpsc::Receiver<Request>, connect: Connect, named_p
         Ok(client) => client,
         Err(error) => return tracing::warn!(%error, "cannot start the scan for application problems"),
     };
-    let mut scan = ProblemScan::new(client.clone(), Scope::all());
+    let mut scan = ProblemScan::new(client.clone(), Scope::all()).writing_notes();
     let mut meter = work::WorkMeter::new(named_per_kind_max);
 
     while let Some(mut request) = requests.recv().await {
@@ -100,6 +99,7 @@ async fn answer(mut requests: mpsc::Receiver<Request>, connect: Connect, named_p
 /// Returns the series for the problems that are not dismissed. Their sum is the number of those problems.
 fn count(problems: &[Problem], named_per_kind_max: usize) -> Vec<ProblemCount> {
     let mut counts = Vec::new();
+    let mut numbers = BTreeMap::<_, BTreeMap<_, usize>>::new();
     for kind in ProblemKind::ALL {
         // Each kind has the series without a name, so that a graph shows 0 and not a gap.
         let unnamed = (kind.subject_kind().unwrap_or(SubjectKind::Store), String::new(), kind.severity());
@@ -108,7 +108,12 @@ fn count(problems: &[Problem], named_per_kind_max: usize) -> Vec<ProblemCount> {
         for (position, problem) in active.enumerate() {
             let mut subject = problem.subject.full_name();
             if position >= named_per_kind_max || !is_fit_for_label(&subject) {
-                subject.clear();
+                // A number in place of the name still gives a second incident an alert of its own.
+                let taken = numbers.entry((problem.subject.kind, problem.severity)).or_default();
+                let next = taken.len() + 1;
+                let number = *taken.entry(&problem.subject).or_insert(next);
+                let is_numbered = number <= NAMED_PER_KIND_MAX && problem.subject.kind != SubjectKind::Store;
+                subject = if is_numbered { format!("#{number}") } else { String::new() };
             }
             *by_subject.entry((problem.subject.kind, subject, problem.severity)).or_default() += 1;
         }
@@ -155,9 +160,9 @@ mod tests {
             Vec::from_iter(of_kind.map(|series| format!("{}={}", series.subject, series.count)))
         };
 
-        assert_eq!(series(NAMED_PER_KIND_MAX), ["=3", "a=1", "b=1"]);
-        assert_eq!(series(1), ["=4", "a=1"]);
-        assert_eq!(series(0), ["=5"]);
+        assert_eq!(series(NAMED_PER_KIND_MAX), ["=0", "#1=1", "#2=1", "#3=1", "a=1", "b=1"]);
+        assert_eq!(series(1), ["=0", "#1=1", "#2=1", "#3=1", "#4=1", "a=1"]);
+        assert_eq!(series(0), ["=0", "#1=1", "#2=1", "#3=1", "#4=1", "#5=1"]);
         assert_eq!(count(&[], NAMED_PER_KIND_MAX).len(), ProblemKind::ALL.len());
     }
 }

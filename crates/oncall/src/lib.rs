@@ -4,7 +4,8 @@
 //! line, the console and the metric of the members agree, and each user sees only what that user may read.
 //!
 //! Invariants:
-//! - Reading changes nothing. Only an operator's command writes, and only a [note](notes).
+//! - Reading changes nothing. An operator's command writes a [note](notes), and the Raft leader's scan notes what is
+//!   open.
 //! - Only the index of recipes, `services/`, `config/` and the keys that the index names are read. The view
 //!   of an [`instance`] also searches the names of all keys for locks.
 //! - All records are untrusted. A damaged one becomes a problem or an event, and never ends the list.

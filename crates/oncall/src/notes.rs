@@ -178,7 +178,18 @@ impl Notes {
         let is_after_start = revision >= problem.revision;
         let is_recent = now_ms.saturating_sub(dismissed_ms) < BLIND_DISMISSAL_MS;
 
+        // An operator who accepts one missing instance hasn't accepted a second.
+        if let Some(shortage) = problem.shortage
+            && shortage.missing > 1
+            && shortage.revision > revision
+            && shortage.time_ms.is_none_or(|time_ms| time_ms >= dismissed_ms)
+        {
+            return false;
+        }
+
         match problem.kind {
+            // The waiters change, so nothing tells one occurrence from the next.
+            ProblemKind::LockQueueLong => is_recent,
             ProblemKind::HostDown
             | ProblemKind::ServiceLost
             | ProblemKind::ServiceDown

@@ -80,6 +80,8 @@ pub enum ProblemKind {
     ReadersLag,
     /// A lock is held long while others wait.
     LockHeldLong,
+    /// Many wait for a lock.
+    LockQueueLong,
     /// The oldest message of a queue is old.
     QueueOldMessage,
     /// A queue has dead letters.
@@ -101,7 +103,7 @@ pub enum ProblemKind {
 
 impl ProblemKind {
     /// All kinds that applications can have, in their order.
-    pub const ALL: [Self; 27] = [
+    pub const ALL: [Self; 28] = [
         Self::HostDown,
         Self::ServiceLost,
         Self::ServiceDown,
@@ -122,6 +124,7 @@ impl ProblemKind {
         Self::SecretsUnbound,
         Self::ReadersLag,
         Self::LockHeldLong,
+        Self::LockQueueLong,
         Self::QueueOldMessage,
         Self::QueueDeadLetters,
         Self::RolloutForgotten,
@@ -151,6 +154,7 @@ impl ProblemKind {
             Self::ReleaseRejected => "release-rejected",
             Self::ReadersLag => "readers-lag",
             Self::LockHeldLong => "lock-held-long",
+            Self::LockQueueLong => "lock-queue-long",
             Self::QueueOldMessage => "queue-old-message",
             Self::QueueDeadLetters => "queue-dead-letters",
             Self::RolloutForgotten => "rollout-forgotten",
@@ -174,7 +178,9 @@ impl ProblemKind {
     pub fn default_threshold(self) -> Duration {
         match self {
             Self::ServiceLost | Self::ServiceDown | Self::ServiceBelowMinimum => GRACE,
-            Self::HostDown | Self::ElectionWithoutCandidate | Self::LeaderStalled => GRACE,
+            Self::HostDown | Self::ElectionWithoutCandidate | Self::LeaderStalled | Self::LockQueueLong => {
+                GRACE
+            }
             Self::PartitionsUnowned | Self::JobOverdue | Self::JobWithoutReplica | Self::JobSkipsTicks => {
                 MINUTE
             }
@@ -248,7 +254,7 @@ impl ProblemKind {
             Self::LinkDown | Self::LinkLags | Self::LinkIncomplete => SubjectKind::Link,
             Self::HostDown => SubjectKind::Host,
             Self::PartitionsUnowned => SubjectKind::Shards,
-            Self::LockHeldLong => SubjectKind::Lock,
+            Self::LockHeldLong | Self::LockQueueLong => SubjectKind::Lock,
             Self::DamagedRecord | Self::Unchecked => return None,
             Self::Cluster(_) => SubjectKind::Store,
         })
@@ -277,6 +283,7 @@ impl ProblemKind {
             Self::ReleaseRejected => "Publish a corrected release, or roll this one back.",
             Self::ReadersLag => "Read the logs of the readers that run an older release.",
             Self::LockHeldLong => "Stop the holder if it hangs, or else raise the threshold.",
+            Self::LockQueueLong => "Hold the lock for less time, or split it into several.",
             Self::QueueOldMessage => "Start more consumers, or read the logs of those that run.",
             Self::QueueDeadLetters => {
                 "Fix the cause of the failures, and then retry or delete the dead letters."
@@ -320,7 +327,9 @@ impl ProblemKind {
             Self::SecretsUnbound => format!("config recipients get {name}"),
             Self::RoleIncomplete => "role list".to_owned(),
             // `locks` takes a name such as `release` for a subcommand.
-            Self::LockHeldLong | Self::PartitionsUnowned => format!("locks -- {}", shell_word(&subject.name)),
+            Self::LockHeldLong | Self::LockQueueLong | Self::PartitionsUnowned => {
+                format!("locks -- {}", shell_word(&subject.name))
+            }
             Self::QueueOldMessage | Self::QueueDeadLetters => format!("queue show {name}"),
             Self::LinkDown | Self::LinkLags | Self::LinkIncomplete => "link list".to_owned(),
             Self::DamagedRecord => {
@@ -367,6 +376,17 @@ pub struct Problem {
     /// The host whose loss has caused it.
     #[serde(skip)]
     pub caused_by: Option<Subject>,
+    /// The details of `service-below-minimum`.
+    #[serde(skip)]
+    pub shortage: Option<Shortage>,
+}
+
+/// How far a service is below its minimum, and since when it has been that far below.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Shortage {
+    pub(crate) missing: usize,
+    pub(crate) revision: i64,
+    pub(crate) time_ms: Option<i64>,
 }
 
 impl Problem {
@@ -392,6 +412,7 @@ impl Problem {
             is_dismissed: false,
             effects: Vec::new(),
             caused_by: None,
+            shortage: None,
         }
     }
 

@@ -151,6 +151,13 @@ pub struct LockState {
     pub waiters: u64,
     /// The creation of the key of the holder that was admitted last.
     pub newest_holder: Option<KeyAt>,
+    /// The creation of the key with which the waiters reached [`Self::LONG_QUEUE`].
+    pub long_since: Option<KeyAt>,
+}
+
+impl LockState {
+    /// Number of waiters from which a queue counts as long.
+    pub const LONG_QUEUE: usize = 20;
 }
 
 impl RecipeState for LockState {
@@ -173,11 +180,12 @@ impl RecipeState for LockState {
             holders: holders as u64,
             waiters: queue.count.unsigned_abs().saturating_sub(holders as u64),
             newest_holder: queue.kvs[..holders].last().map(KeyAt::created),
+            long_since: queue.kvs.get(holders + Self::LONG_QUEUE - 1).map(KeyAt::created),
         })
     }
 
     fn heap_bytes(&self) -> usize {
-        key_bytes([&self.newest_holder])
+        key_bytes([&self.newest_holder, &self.long_since])
     }
 }
 
@@ -392,6 +400,14 @@ impl Client {
             Some((name, "claims")) if queue.is_empty() => {
                 let claims = others.into_iter().filter(|claim| claim.lease != 0);
                 Ok(claims.map(|claim| status("message", name, Some(claim), &[])).collect())
+            }
+            // A key whose name only looks like a lease has led here, and the contenders are those of a nested lock.
+            _ if !queue
+                .iter()
+                .filter_map(|entry| split(&entry.key))
+                .any(|(own, _)| lock_of(own).0 == folder) =>
+            {
+                Ok(Vec::new())
             }
             _ => match blocked(&folder, &queue, &others) {
                 Some(blocked) => Ok(vec![blocked]),

@@ -13,7 +13,7 @@ use super::console::Connect;
 pub enum ProblemMetrics {
     /// The member scans nothing.
     Off,
-    /// One series for each kind of problem.
+    /// One series for each problem, with a number in place of its subject.
     #[default]
     Kinds,
     /// One series for each problem, with the name of its subject. `/metrics` has no login, so this is no default.
@@ -66,7 +66,7 @@ pub trait ProblemScanner: std::fmt::Debug + Send + Sync {
     /// Returns the prefixes that a scan begins with. None starts while the history has no key below them.
     fn prefixes(&self) -> &'static [&'static str];
 
-    /// Starts a scan. Calls through `connect` may read all keys.
+    /// Starts a scan. Calls through `connect` have all permissions.
     fn start(&self, connect: Connect) -> io::Result<Box<dyn ProblemScan>>;
 }
 

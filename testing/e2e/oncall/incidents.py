@@ -288,6 +288,16 @@ def election_without_candidate(store, name):
     store.start("elect", name, "host-b")
 
 
+def lock_queue_long(store, name):
+    store.run("problems", "threshold", "lock-held-long", "1h", name)
+    holder = store.start("lock", name)
+    store.has_keys(f"{name}/")
+    for _ in range(20):
+        store.start("lock", name, "true")
+    yield Expected("lock-queue-long", cause="20 waiters", delay=10)
+    stop(holder)
+
+
 def lock_held_long(store, name, held_as=(), wanted_as=()):
     holder = store.start("lock", *held_as, name)
     store.has_keys(f"{name}/")
@@ -391,6 +401,7 @@ INCIDENTS = [
     rollout_forgotten,
     election_without_candidate,
     lock_held_long,
+    lock_queue_long,
     shared_lock_held_long,
     partition_unclaimed,
     group_crashed,

@@ -56,13 +56,30 @@ def test_a_killed_instance_counts_as_lost_also_if_it_has_logged_in(site):
     until(lambda: "payments" in member.run("registry", "list"))
     instance.kill()
 
-    until(lambda: problems(member) == {("service-lost", ""): 1})
+    until(lambda: problems(member) == {("service-lost", "#1"): 1})
 
-    # A compaction removes the crash from the list, where it could be dismissed. The metric must follow.
+    def listed():
+        [problem] = json.loads(member.run("problems", "-w", "json", fails=True))
+        return problem["kind"], problem["since_ms"], problem["instance"]
+
+    before = listed()
     revision = json.loads(member.run("put", "other", "key", "-w", "json"))["header"]["revision"]
-    member.run("compact", revision)
-    assert "no problems" in member.run("problems")
-    until(lambda: not problems(member))
+    member.run("compact", revision, "--physical")
+    assert listed() == before
+    member.stop()
+    member.start()
+    assert listed() == before
+    until(lambda: problems(member) == {("service-lost", "#1"): 1})
+
+    assert "no such subject" in member.run("problems", "paymnets", fails=True)
+    member.run("user", "add", "monitor:secret")
+    root, site.env["ETCDCTL_USER"] = site.env["ETCDCTL_USER"], "monitor:secret"
+    assert "may read none" in member.run("problems", fails=True)
+    site.env["ETCDCTL_USER"] = root
+
+    member.run("put", "services/default/payments/new", HEALTHY)
+    assert "no problems" in member.run("problems", "payments")
+    until(lambda: ".open." not in member.run("get", "--prefix", ".folkmoot/recipes/"))
 
 
 def test_hundreds_of_incidents_keep_their_starts_and_so_their_dismissals(site):
@@ -78,7 +95,7 @@ def test_hundreds_of_incidents_keep_their_starts_and_so_their_dismissals(site):
     member.run("delete", "--prefix", "services/")
 
     # A busy machine needs many rounds, with a pause after each.
-    until(lambda: problems(member) == {("service-lost", ""): 1}, 4 * HANG_SECONDS)
+    until(lambda: problems(member) == {("service-lost", "#1"): 1}, 4 * HANG_SECONDS)
 
 
 def test_subjects_are_named_on_request(site):

@@ -234,6 +234,14 @@ async fn scan_in_rounds(
         let effects: Vec<_> = others.flat_map(|problem| std::mem::take(&mut problem.effects)).collect();
         problems.extend(effects);
         problems.sort_by_key(|problem| (problem.is_dismissed, problem.kind));
+
+        let may_be_meant = |problem: &Problem| {
+            problem.kind == ProblemKind::Unchecked || problem.subject.is_selected_by(selector)
+        };
+        if !problems.iter().any(may_be_meant) && !scan.knows(selector).await? {
+            let text = "no such subject, or this user may not read it; folkmoot problems lists those of all subjects";
+            return Err(Error::new(ErrorKind::NotFound, format!("{text} subject={selector:?}")));
+        }
     }
     Ok(problems)
 }
@@ -269,7 +277,7 @@ fn print_list(
         note(&format!("dismissed problems are hidden, --all shows them count={hidden}"));
     } else if problems.is_empty() {
         note(&match selector {
-            Some(text) => format!("no problems of {text:?}, or no such subject; folkmoot problems lists all"),
+            Some(text) => format!("no problems of {text:?}"),
             None => "no problems".to_owned(),
         });
     }

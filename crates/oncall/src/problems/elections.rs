@@ -150,7 +150,7 @@ impl Elections {
         }
     }
 
-    fn evaluate(&self, notes: &Notes, now_ms: i64) -> Vec<Problem> {
+    pub(super) fn evaluate(&self, notes: &Notes, now_ms: i64) -> Vec<Problem> {
         let kind = ProblemKind::ElectionWithoutCandidate;
         let mut found = Vec::new();
         for (name, suspect) in &self.suspects {

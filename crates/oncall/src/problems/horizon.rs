@@ -37,7 +37,7 @@ struct Start {
 
 /// Returns whether a problem of this kind can begin with a deletion, and outlast the compaction of that. The others are
 /// dated by a key that exists, or end with their history.
-fn can_lose_start(kind: ProblemKind) -> bool {
+pub(super) fn can_lose_start(kind: ProblemKind) -> bool {
     use ProblemKind::*;
     match kind {
         HostDown | ServiceLost | ServiceDown | ServiceBelowMinimum | PartitionsUnowned
@@ -51,7 +51,7 @@ fn can_lose_start(kind: ProblemKind) -> bool {
         | JobRunsLong
         | JobSkipsTicks => false,
         ReleaseRejected | ReadersLag | RolloutForgotten | QueueOldMessage | QueueDeadLetters => false,
-        SecretsUnbound | RoleIncomplete => false,
+        SecretsUnbound | RoleIncomplete | LockQueueLong => false,
         LinkDown | LinkLags | LinkIncomplete | DamagedRecord | Unchecked | Cluster(_) => false,
     }
 }

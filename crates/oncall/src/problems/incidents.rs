@@ -147,15 +147,47 @@ pub(super) struct Trace {
     /// The first time since the last failure at which any process became healthy.
     calm_since_ms: Option<i64>,
     pub streak: Streak,
+    /// The losses of healthy processes that no other has made up for, oldest first.
+    pub losses: Losses,
+}
+
+/// Losses of healthy processes, oldest first.
+#[derive(Clone, Default)]
+pub(super) struct Losses(VecDeque<Point>);
+
+impl Losses {
+    fn add(&mut self, change: &Change) {
+        if change.is_healthy && !change.was_healthy {
+            self.0.pop_back();
+        } else if change.was_healthy && !change.is_healthy {
+            self.0.push_back(change.at);
+        }
+        if self.0.len() > PROCESSES_MAX {
+            self.0.pop_front();
+        }
+    }
+
+    /// Moves the start of a shortage back to the loss with which it began.
+    pub fn date(&self, problem: &mut Problem) {
+        let first = problem.shortage.and_then(|shortage| self.0.iter().nth_back(shortage.missing - 1));
+        if let Some(first) =
+            first.filter(|first| first.revision < problem.revision || problem.since_ms.is_none())
+        {
+            problem.revision = first.revision;
+            problem.since_ms = Some(first.time_ms);
+        }
+    }
 }
 
 impl Trace {
     pub fn new(limits: Limits, begins_ms: i64) -> Self {
         let streak = Streak { open_until_ms: begins_ms.saturating_add(limits.quiet_ms), ..Streak::default() };
-        Self { limits, begins_ms, healthy_since_ms: BTreeMap::new(), calm_since_ms: None, streak }
+        let losses = Losses::default();
+        Self { limits, begins_ms, healthy_since_ms: BTreeMap::new(), calm_since_ms: None, streak, losses }
     }
 
     pub fn add(&mut self, change: &Change) {
+        self.losses.add(change);
         let Self { limits, streak, healthy_since_ms, calm_since_ms, .. } = self;
         let now_ms = change.at.time_ms;
         let is_stable = |since_ms: i64| now_ms.saturating_sub(since_ms) >= limits.recovery_ms;
@@ -190,9 +222,10 @@ impl Trace {
         }
     }
 
-    /// Returns whether the incident may have begun before the trace did.
-    pub fn is_too_short(&self) -> bool {
-        self.streak.boundary.is_none() && self.streak.first.is_some()
+    /// Returns whether the incident, or a shortage of `missing` processes, may have begun before the trace did.
+    pub fn is_too_short(&self, missing: usize) -> bool {
+        let lacks_losses = missing > 1 && self.losses.0.len() < missing.min(PROCESSES_MAX);
+        lacks_losses || (self.streak.boundary.is_none() && self.streak.first.is_some())
     }
 }
 
@@ -215,6 +248,9 @@ struct Search {
     replay: Option<Replay>,
     /// The result of the last replay that has reached `target`.
     streak: Option<Streak>,
+    losses: Losses,
+    /// The instances that a service lacks.
+    missing: usize,
     is_done: bool,
 }
 
@@ -255,7 +291,10 @@ impl Search {
         }
 
         self.streak = Some(replay.trace.streak);
-        if replay.trace.is_too_short() && replay.first_revision > page.compact_revision.max(FIRST_WRITE) {
+        self.losses = replay.trace.losses.clone();
+        if replay.trace.is_too_short(self.missing)
+            && replay.first_revision > page.compact_revision.max(FIRST_WRITE)
+        {
             let from_ms = replay.trace.begins_ms;
             let lookback_ms = replay.lookback_ms.saturating_mul(LOOKBACK_FACTOR);
             return self.rewind(client, keys, from_ms, lookback_ms).await;
@@ -305,7 +344,7 @@ impl Incidents {
             let Some((keys, last_change)) = history_of(problem) else { continue };
             let target = last_change.max(problem.revision);
             if target > 0 && round.has_history_of(target) {
-                self.set_target(&problem.subject, target, round.notes);
+                self.set_target(problem, target, round.notes);
                 queue.push_back((problem.subject.clone(), keys));
                 traced.push(problem);
             }
@@ -326,7 +365,8 @@ impl Incidents {
 
         for problem in traced {
             let search = self.0.get(&problem.subject);
-            if let Some(streak) = search.and_then(|search| search.streak) {
+            if let Some(Search { streak: Some(streak), losses, .. }) = search {
+                losses.date(problem);
                 streak.date(problem);
             }
             if search.is_none_or(|search| !search.is_done) {
@@ -338,20 +378,32 @@ impl Incidents {
     }
 
     /// Continues the subject's search, or begins one if there's room.
-    fn set_target(&mut self, subject: &Subject, target: i64, notes: &Notes) {
+    fn set_target(&mut self, problem: &Problem, target: i64, notes: &Notes) {
+        let subject = &problem.subject;
         if self.0.get(subject).is_some_and(|search| search.target >= target) {
             return;
         }
         let replay = self.0.remove(subject).and_then(|search| search.replay);
         if self.0.len() < INCIDENTS_MAX {
             let limits = Limits::of(subject, notes);
-            self.0.insert(subject.clone(), Search { limits, target, replay, streak: None, is_done: false });
+            let missing = problem.shortage.map_or(0, |shortage| shortage.missing);
+            let search = Search {
+                limits,
+                target,
+                replay,
+                streak: None,
+                losses: Losses::default(),
+                missing,
+                is_done: false,
+            };
+            self.0.insert(subject.clone(), search);
         }
     }
 
     pub fn bytes_held(&self) -> usize {
         let bytes = |(subject, search): (&Subject, &Search)| {
             let processes = search.replay.as_ref().map_or(0, |replay| replay.trace.healthy_since_ms.len());
+            let processes = processes + search.losses.0.len();
             INCIDENT_BYTES + subject.namespace.len() + subject.name.len() + processes * PROCESS_BYTES
         };
         self.0.iter().map(bytes).sum()

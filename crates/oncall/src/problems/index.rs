@@ -4,6 +4,7 @@ use folkmoot_client::kv::GetOptions;
 use folkmoot_client::recipes::decode::{Process, recorded_recipe, stalled_since_ms};
 use folkmoot_client::{CATALOG_PREFIX, Client, Error, ErrorKind, Get, Keys, Pages, RecipeKind, Result};
 
+use super::open::OpenProblems;
 use super::{Problem, ProblemKind, has_lasted};
 use crate::ending;
 use crate::notes::{self, Notes};
@@ -55,6 +56,7 @@ pub(super) struct Index {
     recipes: Vec<(String, RecipeKind)>,
     stalls: Vec<Stall>,
     notes: Notes,
+    pub open: OpenProblems,
 }
 
 /// A leader's report that its event loop is blocked.
@@ -108,7 +110,10 @@ impl Index {
                     }
                     // The caller may read the record, but not the keys of its recipe.
                     Some(_) => {}
-                    None => self.notes.add(kv),
+                    None => {
+                        self.notes.add(kv);
+                        self.open.add(kv);
+                    }
                 }
                 count += 1;
             }
@@ -156,7 +161,7 @@ impl Index {
     pub fn bytes_held(&self) -> usize {
         let recipes: usize = self.recipes.iter().map(|(name, _)| RECIPE_BYTES + name.len()).sum();
         let stalls: usize = self.stalls.iter().map(|stall| STALL_BYTES + stall.election.name.len()).sum();
-        recipes + stalls + self.notes.bytes_held()
+        recipes + stalls + self.notes.bytes_held() + self.open.bytes_held()
     }
 }
 

@@ -1,4 +1,4 @@
-//! Locks that are held long while others wait.
+//! Locks that are held long while others wait, or for which many wait.
 //!
 //! A waiter records its lock in the index after some seconds, so other locks cost nothing.
 
@@ -8,13 +8,19 @@ use folkmoot_client::recipes::decode::Process;
 use folkmoot_client::recipes::state::{Admission, LockState};
 use folkmoot_client::{RecipeKind, Result};
 
-use super::tracked::{Entry, Stopwatch, Tracked, counted, has_elapsed, recorded, run_lookups};
-use super::{Problem, ProblemKind, Round};
+use super::tracked::{Entry, Stopwatch, Tracked, counted, has_elapsed, recorded, run_lookups, time_of};
+use super::{Problem, ProblemKind, Round, has_lasted};
 use crate::subject::{Subject, SubjectKind};
 
 /// The source of the problems of locks. The history is `None` if the holder has released the lock since the read.
 #[derive(Default)]
-pub(super) struct Locks(Tracked<LockState, Option<Admission>>);
+pub(super) struct Locks(Tracked<LockState, Option<Times>>);
+
+struct Times {
+    admission: Admission,
+    /// The queue has been long at least since then.
+    long_since_ms: Option<i64>,
+}
 
 impl Locks {
     /// Updates the cached state, and adds the problems of locks to `found`.
@@ -32,7 +38,9 @@ impl Locks {
         run_lookups(lookups).await?;
 
         for Entry { subject, state, history, stopwatch, .. } in self.0.readable() {
-            let Some(Some(admission)) = history else { continue };
+            let Some(Some(Times { admission, long_since_ms })) = history else { continue };
+            found.extend(long_queue(round, subject, state, *long_since_ms));
+
             let threshold = round.notes.threshold(subject, ProblemKind::LockHeldLong);
             let is_compacted = !round.has_history_of(admission.revision);
             found.extend(evaluate(
@@ -54,16 +62,34 @@ impl Locks {
     }
 }
 
-async fn look_up(round: &Round<'_>, entry: &mut Entry<LockState, Option<Admission>>) -> Result<()> {
+async fn look_up(round: &Round<'_>, entry: &mut Entry<LockState, Option<Times>>) -> Result<()> {
     let Some(holder) = &entry.state.newest_holder else { return Ok(()) };
-    let mut outcome = round.client.admission(&entry.subject.name, holder).await;
-    // After a compaction, the history has only the time at which the holder began to wait.
-    if let Ok(Some(admission)) = &mut outcome
-        && !round.has_history_of(admission.revision)
-    {
-        admission.time_ms = None;
-    }
+    let read = async {
+        let Some(mut admission) = round.client.admission(&entry.subject.name, holder).await? else {
+            return Ok(None);
+        };
+        // After a compaction, the history has only the time at which the holder began to wait.
+        if !round.has_history_of(admission.revision) {
+            admission.time_ms = None;
+        }
+        let long_since_ms = time_of(round.client, entry.state.long_since.as_ref()).await?;
+        Ok(Some(Times { admission, long_since_ms }))
+    };
+    let outcome = read.await;
     entry.set_history(outcome)
+}
+
+fn long_queue(
+    round: &Round<'_>,
+    subject: &Subject,
+    lock: &LockState,
+    since_ms: Option<i64>,
+) -> Option<Problem> {
+    let kind = ProblemKind::LockQueueLong;
+    let revision = lock.long_since.as_ref()?.revision;
+    let cause = format!("Its queue has {}.", counted(lock.waiters, "waiter"));
+    has_lasted(since_ms, round.notes.threshold(subject, kind), round.now_ms)
+        .then(|| Problem::new(kind, subject.clone(), revision, since_ms, cause))
 }
 
 /// Returns the problem of one lock. Only the newest holder counts: while a shared lock admits waiters, it is busy.
@@ -112,7 +138,7 @@ mod tests {
         }
 
         let subject = Subject::new(SubjectKind::Lock, "l");
-        let lock = LockState { holders: 1, waiters, newest_holder: None };
+        let lock = LockState { holders: 1, waiters, ..LockState::default() };
         let admission = Admission { time_ms: admitted_ms, ..Admission::default() };
         let now_ms = rounds.last().unwrap().1;
         let problem =

@@ -11,13 +11,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use folkmoot_client::{Client, Error, ErrorKind, Get, Keys, RecipeKind, Result};
+use folkmoot_client::{CATALOG_PREFIX, Client, Error, ErrorKind, Get, Keys, RecipeKind, Result};
 use jiff::Timestamp;
 use tokio::time::Instant;
 
 use crate::notes::Notes;
 use crate::scope::Scope;
-use crate::subject::Subject;
+use crate::subject::{Subject, SubjectKind};
 
 mod cluster;
 mod elections;
@@ -28,6 +28,7 @@ mod jobs;
 mod leaders;
 mod links;
 mod locks;
+mod open;
 mod queues;
 mod releases;
 mod roles;
@@ -35,11 +36,13 @@ mod services;
 mod shards;
 mod tracked;
 
-pub use crate::problem::{Problem, ProblemKind, Severity};
+pub use crate::problem::{Problem, ProblemKind, Severity, Shortage};
 pub use cluster::{or_unchecked, with_cluster};
 pub use queues::QueueDepth;
 pub use services::Services;
 
+/// The prefixes that a scan begins with.
+pub const ROOTS: [&str; 4] = [CATALOG_PREFIX, folkmoot_link::LINKS_PREFIX, "config/", "services/"];
 /// Longest round of [`ProblemScan::problems`].
 const ROUND_TIME_MAX: Duration = Duration::from_secs(20);
 /// Part of a round's remaining time that a source may spend on the recent history.
@@ -72,8 +75,8 @@ struct Round<'a> {
 }
 
 impl Round<'_> {
-    /// Returns whether the change at `revision` is not compacted. A scan forgets a crash that is, or else the metric
-    /// would count a problem that no user can list or dismiss.
+    /// Returns whether the change at `revision` is not compacted. A scan forgets a crash that is, and then relies on
+    /// its [note](open), so that all scans agree.
     fn has_history_of(&self, revision: i64) -> bool {
         revision >= self.compact_revision
     }
@@ -99,6 +102,8 @@ pub struct ProblemScan {
     service_scope: Scope,
     services: Services,
     cache: Cache,
+    /// Whether it keeps the notes of the open problems.
+    writes_notes: bool,
 }
 
 #[derive(Default)]
@@ -127,7 +132,48 @@ impl ProblemScan {
             scope,
             services: Services::default(),
             cache: Cache::default(),
+            writes_notes: false,
         }
+    }
+
+    /// Notes the open problems in the store, so that they outlast a compaction. Only one scan of all keys may do that.
+    #[must_use]
+    pub fn writing_notes(self) -> Self {
+        Self { writes_notes: true, ..self }
+    }
+
+    /// Returns whether the store shows any trace of a subject that `selector` names. Call it after a round.
+    ///
+    /// # Errors
+    /// Fails if the store is unreachable.
+    pub async fn knows(&self, selector: &str) -> Result<bool> {
+        let kind_and_name = SubjectKind::ALL
+            .into_iter()
+            .find_map(|kind| Some((kind, selector.strip_prefix(kind.name())?.strip_prefix(':')?)));
+        let name = kind_and_name.map_or(selector, |(_, name)| name);
+        if name.is_empty() || self.services.subjects().any(|subject| subject.is_selected_by(selector)) {
+            return Ok(true);
+        }
+
+        for kind in SubjectKind::ALL {
+            if kind.has_namespace() || kind_and_name.is_some_and(|(named, _)| named != kind) {
+                continue;
+            }
+            let Some(prefix) = Subject::new(kind, name).prefix() else {
+                let members = self.client.members().await.unwrap_or_default();
+                if members.iter().any(|member| member.name == name) {
+                    return Ok(true);
+                }
+                continue;
+            };
+            let of_index = self.scope.within(&format!("{CATALOG_PREFIX}{prefix}"));
+            for keys in self.scope.within(&prefix).into_iter().chain(of_index) {
+                if !self.client.get(Get::new(keys).keys_only().limit(1)).await?.kvs.is_empty() {
+                    return Ok(true);
+                }
+            }
+        }
+        Ok(false)
     }
 
     /// Checks no services except these, so that a large registry is not read.
@@ -214,8 +260,15 @@ impl ProblemScan {
     }
 
     async fn run_round(&mut self, registry: &mut Services, deadline: Instant) -> Result<Vec<Problem>> {
-        let Self { client, scope, service_scope, cache, .. } = self;
-        let Some(key) = scope.any_key() else { return Ok(Vec::new()) };
+        let Self { client, scope, service_scope, cache, writes_notes, .. } = self;
+        let has_subjects = ROOTS.iter().any(|root| !scope.within(root).is_empty());
+        let Some(key) = scope.any_key().filter(|_| has_subjects) else {
+            let mut problem =
+                Problem::unchecked("Applications were not checked: this user may read none of them.");
+            "Log in as another user, or grant this one a recipe.".clone_into(&mut problem.next_step);
+            "folkmoot role permit --help".clone_into(&mut problem.command);
+            return Ok(vec![problem]);
+        };
         let revision = match current_revision(client, &key, deadline).await {
             // On etcd, the scope of a certificate or a token is a guess.
             Err(error) if error.kind() == ErrorKind::PermissionDenied => {
@@ -278,12 +331,25 @@ impl ProblemScan {
             ));
         }
         failures.extend(<[Option<Problem>; 8]>::from(outcomes).into_iter().flatten());
-        cache.is_complete = failures.is_empty();
-
-        let found = lists.into_iter().flatten().chain(cache.index.damaged_notes()).chain(failures);
-        let mut found: Vec<_> = found.collect();
+        let mut found: Vec<_> = lists.into_iter().flatten().chain(cache.index.damaged_notes()).collect();
         found.extend(cache.index.stalled_leaders(now_ms));
+
+        let restore = cache.index.open.restore(&round, &service_round, &mut found);
+        failures.extend(attempt("the problems from before the last compaction", deadline, restore).await?);
+        cache.is_complete = failures.is_empty();
         cache.horizon.apply(&mut found, notes, now_ms);
+
+        if *writes_notes {
+            let soon_ms = now_ms + millis(open::LEAD);
+            let open =
+                [found.clone(), registry.foresee(notes, soon_ms), cache.elections.evaluate(notes, soon_ms)];
+            let open = open.concat();
+            let update = cache.index.open.update(client, &open, revision, cache.is_complete);
+            // A full store refuses the notes, and is a problem by itself. The next round tries again.
+            let _ = tokio::time::timeout_at(deadline, update).await;
+        }
+
+        found.extend(failures);
         Ok(arrange(found, notes, now_ms))
     }
 }
@@ -378,7 +444,6 @@ fn is_remembered(time_ms: Option<i64>, now_ms: i64) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::subject::SubjectKind;
 
     fn problem(kind: ProblemKind, name: &str) -> Problem {
         Problem::new(kind, Subject::new(SubjectKind::Job, name), 5, None, "cause")

@@ -10,6 +10,7 @@ use folkmoot_client::recipes::registry::KEEP_EXPIRED_MAX;
 use super::facts::{Departure, Moment, Record, Service, State, Step, describe};
 use crate::ending::Ending;
 use crate::notes::Notes;
+use crate::problem::Shortage;
 use crate::problems::incidents::{FLAPS_MIN, is_looping};
 use crate::problems::{Problem, ProblemKind, Severity, has_lasted, is_remembered, millis};
 use crate::subject::Subject;
@@ -40,6 +41,8 @@ struct Census {
     healthy: usize,
     /// Starting or down.
     unready: usize,
+    /// Starting or draining.
+    changing: usize,
 }
 
 impl Census {
@@ -52,6 +55,7 @@ impl Census {
         Self {
             healthy: undo(self.healthy, |state| state == State::Healthy),
             unready: undo(self.unready, State::is_unready),
+            changing: undo(self.changing, |state| matches!(state, State::Starting | State::Draining)),
         }
     }
 }
@@ -114,7 +118,8 @@ impl Case<'_> {
     /// Returns the problem of the present state, if that has lasted for its threshold.
     fn outage(&self) -> Option<Problem> {
         let unready = self.service.count(State::Starting) + self.service.count(State::Down);
-        let census = Census { healthy: self.service.count(State::Healthy), unready };
+        let changing = self.service.count(State::Starting) + self.service.count(State::Draining);
+        let census = Census { healthy: self.service.count(State::Healthy), unready, changing };
         if census.healthy > 0 {
             return self.below_minimum(census);
         }
@@ -128,7 +133,7 @@ impl Case<'_> {
                 let has_lasted = |since| self.has_lasted(since, self.threshold(kind));
                 let is_due = has_lasted(start)
                     || has_lasted(self.start_of_outage(census))
-                    || has_lasted(self.start_of_shortage(census));
+                    || has_lasted(self.last_fall_below(self.minimum, census));
                 let last = self.service.departure.as_ref().map(|last| last.id.as_str());
                 is_due.then(|| self.problem(kind, start, cause + self.fallback_note()).about_instance(last))
             }
@@ -194,7 +199,8 @@ impl Case<'_> {
         let factor = if has_failed { 1 } else { REPLACEMENT_FACTOR };
 
         if !self.has_lasted(start, self.threshold(kind).saturating_mul(factor)) {
-            return None;
+            // A shortage doesn't end with the last healthy instance.
+            return self.below_minimum(census).filter(|shortage| shortage.revision < start.revision);
         }
 
         let cause = format!("No instance is healthy: {}.", self.describe_unhealthy().join(", "));
@@ -216,19 +222,8 @@ impl Case<'_> {
             return None;
         }
         let kind = ProblemKind::ServiceBelowMinimum;
-        let threshold = self.threshold(kind);
-        let start = self.start_of_shortage(census);
-
-        // A deployment drains an instance, stops it, and only then starts its successor.
-        let changing = self.service.count(State::Starting) + self.service.count(State::Draining);
-        let departure =
-            self.service.departure.as_ref().filter(|departure| departure.at.revision >= start.revision);
-        let awaits_successor = departure.is_some_and(|departure| {
-            departure.ending == Ending::Orderly && !self.has_lasted(departure.at, threshold)
-        });
-        let is_replacing = census.healthy + changing >= self.minimum || awaits_successor;
-        let factor = if is_replacing { REPLACEMENT_FACTOR } else { 1 };
-        if !self.has_lasted(start, threshold.saturating_mul(factor)) {
+        let start = self.last_fall_below(self.minimum, census);
+        if !self.is_shortage_due(start, census) {
             return None;
         }
 
@@ -243,14 +238,50 @@ impl Case<'_> {
         let separator = if details.is_empty() { "" } else { ": " };
         let counts = format!("{} of {} expected instances are healthy", census.healthy, self.minimum);
         let cause = format!("{counts}{separator}{}.", details.join(", "));
-        Some(self.problem(kind, start, cause).about_instance(instance))
+
+        let Moment { revision, time_ms } = self.last_fall_below(census.healthy + 1, census);
+        let shortage = Shortage { missing: self.minimum - census.healthy, revision, time_ms };
+        Some(Problem {
+            shortage: Some(shortage),
+            ..self.problem(kind, start, cause).about_instance(instance)
+        })
     }
 
-    /// Returns the moment since which fewer instances than the minimum have been healthy.
-    fn start_of_shortage(&self, mut census: Census) -> Moment {
+    /// Returns whether a shortage has been due at any time since its start. So only a recovery ends it.
+    fn is_shortage_due(&self, start: Moment, mut census: Census) -> bool {
+        let threshold = self.threshold(ProblemKind::ServiceBelowMinimum);
+        if self.has_lasted(start, threshold.saturating_mul(REPLACEMENT_FACTOR)) {
+            return true;
+        }
+
+        let steps = &self.service.steps;
+        let mut time_ms = self.now_ms;
+        for count in (0..=steps.len()).rev() {
+            if !has_lasted(start.time_ms, threshold, time_ms) {
+                break;
+            }
+            // A deployment drains an instance, stops it, and only then starts its successor.
+            let recent = steps
+                .range(..count)
+                .rev()
+                .take_while(|step| !has_lasted(step.at.time_ms, threshold, time_ms));
+            let stopped = recent.filter(|step| step.after.is_none() && step.failure.is_none()).count();
+            if census.healthy + census.changing + stopped < self.minimum {
+                return true;
+            }
+
+            let Some(step) = steps.range(..count).next_back() else { break };
+            census = census.before(step);
+            time_ms = step.at.time_ms.unwrap_or(time_ms);
+        }
+        false
+    }
+
+    /// Returns the moment since which fewer than `count` instances have been healthy.
+    fn last_fall_below(&self, count: usize, mut census: Census) -> Moment {
         for step in self.service.steps.iter().rev() {
             census = census.before(step);
-            if census.healthy >= self.minimum {
+            if census.healthy >= count {
                 return step.at;
             }
         }

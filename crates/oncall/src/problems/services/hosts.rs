@@ -14,7 +14,7 @@ use crate::problems::{Problem, ProblemKind, has_lasted};
 use crate::subject::{Subject, SubjectKind};
 
 /// After this time, a lost host that no service misses counts as replaced.
-const REPLACED_AFTER: Duration = Duration::from_secs(60 * 60);
+pub(in crate::problems) const REPLACED_AFTER: Duration = Duration::from_secs(60 * 60);
 /// Most services that a cause names.
 const NAMES_MAX: usize = 8;
 

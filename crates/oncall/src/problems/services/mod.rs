@@ -26,7 +26,7 @@ mod tests;
 
 use evaluate::Case;
 use facts::Service;
-pub(super) use hosts::fold_effects;
+pub(super) use hosts::{REPLACED_AFTER, fold_effects};
 use registry::Registry;
 
 const ROOT: &str = "services/";
@@ -167,6 +167,17 @@ impl Services {
         }
         self.declaration_times = times;
         Ok(())
+    }
+
+    /// Returns the problems at a later time, if nothing changes until then.
+    pub(super) fn foresee(&self, notes: &Notes, time_ms: i64) -> Vec<Problem> {
+        let services = self.registry.as_ref().map(|registry| &registry.services);
+        services.map(|services| evaluate_all(services, notes, time_ms)).unwrap_or_default()
+    }
+
+    /// Returns the services and hosts that have an instance or a declaration, or have recently had one.
+    pub(super) fn subjects(&self) -> impl Iterator<Item = &Subject> {
+        self.registry.iter().flat_map(|registry| registry.services.keys())
     }
 
     pub(super) fn bytes_held(&self) -> usize {

@@ -136,8 +136,10 @@ impl Scenario {
             recent.filter_map(incident_change).for_each(|change| trace.add(&change));
             trace
         };
-        let trace =
-            (0..20).map(|doublings| replay(600_000 << doublings)).find(|trace| !trace.is_too_short())?;
+        let missing = problem.shortage.map_or(0, |shortage| shortage.missing);
+        let mut traces = (0..20).map(|doublings| replay(600_000 << doublings));
+        let trace = traces.find(|trace| !trace.is_too_short(missing))?;
+        trace.losses.date(&mut problem);
         trace.streak.date(&mut problem);
         Some(problem)
     }
@@ -289,7 +291,7 @@ fn orderly_restarts_of_a_service_that_stays_broken_hide_no_outage() {
 
             // A service that was switched off gets a new chance.
             scenario.stop("a").skip(60).set("a", "STARTING");
-            assert_eq!(scenario.skip(59).kinds(), [], "{case}");
+            assert!(!scenario.skip(59).kinds().contains(&ServiceDown), "{case}");
         }
     }
 }
@@ -304,6 +306,62 @@ fn a_shortage_keeps_its_start_while_it_deepens() {
     assert_eq!(deeper[0].revision, first[0].revision);
     assert!(deeper[0].cause.starts_with("1 of 3 expected instances are healthy: b crashed"), "{deeper:?}");
     assert_eq!(scenario.set("d", "UP").set("e", "DEGRADED").kinds(), []);
+}
+
+#[test]
+fn a_shortage_keeps_the_start_of_its_first_loss_beyond_the_recent_history() {
+    for second_loss_seconds in [60, 3600] {
+        let mut scenario = Scenario::declared(3);
+        scenario.set("a", "UP").set("b", "UP").set("c", "UP").skip(100);
+        scenario.crash("a").skip(second_loss_seconds).set("b", "DOWN");
+        for _ in 0..10 {
+            assert_eq!(scenario.skip(60).incident_start_ms(), Some(START_MS + 100_000));
+        }
+    }
+}
+
+#[test]
+fn a_dismissed_shortage_returns_when_it_deepens() {
+    let mut scenario = Scenario::declared(3);
+    scenario.set("a", "UP").set("b", "UP").set("c", "UP").skip(100).crash("a").skip(20);
+    let note = "services/default/api/.dismissed.service-below-minimum";
+    let notes =
+        Notes::default().with(note, &scenario.now_ms().to_string(), scenario.history.len() as i64 + 1);
+    let is_dismissed =
+        |scenario: &Scenario| notes.is_dismissed(&scenario.incident().unwrap(), scenario.now_ms());
+
+    assert!(is_dismissed(scenario.skip(20)));
+    assert!(!is_dismissed(scenario.set("b", "DOWN")));
+    assert!(!is_dismissed(scenario.skip(DAY_SECONDS)));
+    assert!(is_dismissed(scenario.set("b", "UP")));
+}
+
+proptest! {
+    #[test]
+    fn an_open_shortage_ends_only_when_enough_instances_are_healthy(
+        steps in prop::collection::vec((0..3usize, 0..6usize, 0..25i64), 1..12),
+    ) {
+        let mut scenario = Scenario::declared(3);
+        scenario.set("a", "UP").set("b", "UP").set("c", "UP").skip(100);
+
+        let mut was_open = false;
+        for (id, action, seconds) in steps {
+            let id = ["a", "b", "c"][id];
+            match action {
+                0..4 => scenario.set(id, ["UP", "DOWN", "STARTING", "DRAINING"][action]),
+                _ if !scenario.records.contains_key(id) => continue,
+                4 => scenario.stop(id),
+                _ => scenario.crash(id),
+            };
+            for _ in 0..=seconds {
+                let kinds = scenario.kinds();
+                was_open &= scenario.followed.health().up < 3;
+                prop_assert!(!was_open || !kinds.is_empty());
+                was_open |= kinds.contains(&ServiceBelowMinimum);
+                scenario.skip(1);
+            }
+        }
+    }
 }
 
 #[test]
