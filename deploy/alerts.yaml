@@ -4,9 +4,18 @@
 groups:
   - name: folkmoot
     rules:
+      - alert: FolkmootNoMemberScraped
+        expr: >-
+          max by (job) (up{job="folkmoot"}) == 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: 'Prometheus can scrape no member: its own certificate or network has failed, or all members are down'
+          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/reference/alerts.md#folkmootnomemberscraped
       - alert: FolkmootMemberDown
         expr: >-
-          up{job="folkmoot"} == 0
+          up{job="folkmoot"} == 0 and on (job) max by (job) (up{job="folkmoot"}) == 1
         for: 3m
         labels:
           severity: critical
@@ -24,7 +33,7 @@ groups:
           runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/reference/alerts.md#folkmootmemberrestarts
       - alert: FolkmootNoQuorum
         expr: >-
-          2 * sum by (job) (up{job="folkmoot"}) <= count by (job) (up{job="folkmoot"})
+          2 * sum by (job) (up{job="folkmoot"}) <= count by (job) (up{job="folkmoot"}) and max by (job) (etcd_server_has_leader{job="folkmoot"}) == 0
         for: 1m
         labels:
           severity: critical
@@ -202,6 +211,42 @@ groups:
         annotations:
           summary: 'The {{ $labels.purpose }} certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}'
           runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/reference/alerts.md#folkmootcertificateexpires
+      - alert: FolkmootClientCertificateExpires
+        expr: >-
+          last_over_time(folkmoot_client_certificates_expiring{job="folkmoot"}[2m]) > 0
+        for: 1h
+        labels:
+          severity: warning
+        annotations:
+          summary: 'Certificates of {{ $value }} connected clients expire soon, and the log of {{ $labels.instance }} names them'
+          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/reference/alerts.md#folkmootclientcertificateexpires
+      - alert: FolkmootClientCertificateUntrusted
+        expr: >-
+          folkmoot_client_certificates_untrusted{job="folkmoot"} > 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: '{{ $labels.instance }} no longer trusts the certificates of {{ $value }} connected clients, and its log names them'
+          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/reference/alerts.md#folkmootclientcertificateuntrusted
+      - alert: FolkmootClientCertificateRefused
+        expr: >-
+          increase(folkmoot_client_certificates_refused_total{job="folkmoot"}[5m]) > 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: '{{ $labels.instance }} keeps refusing the certificate of a client, and its log says why'
+          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/reference/alerts.md#folkmootclientcertificaterefused
+      - alert: FolkmootPrefixQuotaNearlyUsed
+        expr: >-
+          max by (job, prefix, unit) (folkmoot_prefix_quota_used{job="folkmoot"} / folkmoot_prefix_quota_limit{job="folkmoot"}) >= 0.9
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'The prefix {{ $labels.prefix }} uses {{ $value | humanizePercentage }} of its quota of {{ $labels.unit }}'
+          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/reference/alerts.md#folkmootprefixquotanearlyused
       - alert: FolkmootApiTokenExpires
         expr: >-
           max by (job) (folkmoot_api_token_warning_timestamp_seconds{job="folkmoot"}) < time()
@@ -403,3 +448,96 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} cannot check the applications'
           runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/reference/alerts.md#folkmootproblemsstale
+  # These metrics exist only on agents, so any job name will do.
+  - name: folkmoot-agents
+    rules:
+      - alert: FolkmootAgentStale
+        expr: >-
+          folkmoot_agent_view_age_seconds > 60
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: 'The agent {{ $labels.instance }} has not followed the store for {{ $value | humanizeDuration }}, and may serve failed instances'
+          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/reference/alerts.md#folkmootagentstale
+      - alert: FolkmootAgentNotReady
+        expr: >-
+          folkmoot_agent_view_ready == 0
+        for: 3m
+        labels:
+          severity: critical
+        annotations:
+          summary: 'The agent {{ $labels.instance }} has no view of {{ $labels.namespace }}, and answers no query for it'
+          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/reference/alerts.md#folkmootagentnotready
+      - alert: FolkmootAgentViewPartial
+        expr: >-
+          folkmoot_agent_view_partial > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'The agent {{ $labels.instance }} skips instances of {{ $labels.namespace }} for lack of memory'
+          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/reference/alerts.md#folkmootagentviewpartial
+      - alert: FolkmootAgentCannotRegister
+        expr: >-
+          folkmoot_agent_unpublished_services > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'The store lacks the current state of {{ $value }} instances of the agent {{ $labels.instance }}'
+          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/reference/alerts.md#folkmootagentcannotregister
+      - alert: FolkmootAgentFileRefused
+        expr: >-
+          folkmoot_agent_token_file_failing_since_seconds > 0 or increase(folkmoot_agent_reload_failures_total[1h]) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'The agent {{ $labels.instance }} has refused its token file or a service file'
+          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/reference/alerts.md#folkmootagentfilerefused
+      - alert: FolkmootAgentQueriesFail
+        expr: >-
+          increase(folkmoot_agent_unanswered_queries_total[5m]) > 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'The agent {{ $labels.instance }} cannot read requested services in time'
+          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/reference/alerts.md#folkmootagentqueriesfail
+      - alert: FolkmootAgentDnsTruncated
+        expr: >-
+          increase(folkmoot_agent_dns_truncated_total[5m]) > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'DNS answers of the agent {{ $labels.instance }} lack instances'
+          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/reference/alerts.md#folkmootagentdnstruncated
+      - alert: FolkmootAgentXdsRejected
+        expr: >-
+          increase(folkmoot_agent_xds_rejections_total[15m]) > 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'An xDS client has rejected a response of the agent {{ $labels.instance }}'
+          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/reference/alerts.md#folkmootagentxdsrejected
+      - alert: FolkmootAgentChecksDelayed
+        expr: >-
+          increase(folkmoot_agent_postponed_probes_total[5m]) > 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'The agent {{ $labels.instance }} cannot run all health checks, so a status may be old'
+          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/reference/alerts.md#folkmootagentchecksdelayed
+      - alert: FolkmootAgentKeysFail
+        expr: >-
+          folkmoot_agent_failing_kv_tasks > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'The agent {{ $labels.instance }} cannot maintain keys or sessions'
+          runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/reference/alerts.md#folkmootagentkeysfail

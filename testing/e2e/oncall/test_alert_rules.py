@@ -115,3 +115,27 @@ def test_one_restart_of_a_member_resets_no_alert_and_a_crash_loop_fires_one(tmp_
     }
     loop = {f"process_start_time_seconds{target}": "1 stale 2 stale 3 stale 4 stale 5"}
     check(tmp_path, firing(restart, [5], DiskNearlyFull=1), firing(loop, [3], MemberRestarts=1))
+
+
+def test_a_failed_scrape_is_no_outage_of_the_cluster(tmp_path):
+    def members(*states):
+        """A state is None if the member can't be scraped, and else whether it has a leader."""
+        values = {}
+        for number, has_leader in enumerate(states):
+            target = f'{{job="folkmoot",instance="{number}"}}'
+            values[f"up{target}"] = f"{int(has_leader is not None)}x{SCRAPES}"
+            if has_leader is not None:
+                values[f"etcd_server_has_leader{target}"] = f"{int(has_leader)}x{SCRAPES}"
+        return values
+
+    check(
+        tmp_path,
+        firing(members(None, None, None), [5], NoMemberScraped=1),
+        firing(members(None, None, True), [5], MemberDown=2),
+        firing(members(None, None, False), [5], MemberDown=2, NoQuorum=1, NoLeader=1),
+    )
+
+
+def test_an_agent_that_is_cut_off_pages_unless_it_catches_up_soon(tmp_path):
+    age = 'folkmoot_agent_view_age_seconds{job="gateways",instance="a",namespace="default"}'
+    check(tmp_path, firing({age: f"0+15x{SCRAPES}"}, [4, 16], AgentStale=1), firing({age: "0+15x8 0x30"}, range(8)))

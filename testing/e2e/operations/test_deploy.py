@@ -32,9 +32,10 @@ def render(*flags):
     return run(tool("helm"), "template", "store", CHART, "--namespace=default", "--set=image.repository=image", *flags)
 
 
-def test_make_install_gives_a_valid_and_hardened_unit(site):
+@pytest.mark.parametrize("name", ["folkmoot", "folkmoot-agent"])
+def test_make_install_gives_a_valid_and_hardened_unit(site, name):
     run("make", "-C", ROOT, "install", f"BINARY={FOLKMOOT}", f"PREFIX={site.folder}")
-    unit = site.folder / "lib/systemd/system/folkmoot.service"
+    unit = site.folder / f"lib/systemd/system/{name}.service"
     # An unknown key is only a warning.
     assert "folkmoot" not in site.run("verify", unit, program="systemd-analyze")
     run("systemd-analyze", "security", "--offline=true", "--threshold=20", unit)
