@@ -13,9 +13,10 @@
   import Sliders from '@lucide/svelte/icons/sliders-horizontal'
   import SunMoon from '@lucide/svelte/icons/sun-moon'
   import Users from '@lucide/svelte/icons/users'
+  import { untrack } from 'svelte'
   import { app, drafts, link } from './lib/app.svelte'
-  import { capital } from './lib/format'
-  import { every, Live } from './lib/live.svelte'
+  import { capital, clock } from './lib/format'
+  import { every, Live, watchFreshness } from './lib/live.svelte'
   import { logOut } from './lib/login'
   import { renewal } from './lib/renewal.svelte'
   import logo from './logo.svg'
@@ -56,8 +57,11 @@
 
   const session = new Live('access/session', () => ({}), every(60_000))
   $effect(() => {
-    if (session.data) app.session = session.data
+    // Roles that were known before an outage still hold.
+    const known = untrack(() => app.session)
+    if (session.data && (session.data.is_root !== null || known?.user !== session.data.user)) app.session = session.data
   })
+  watchFreshness()
 
   let toast = $derived(app.completed.message)
   $effect(() => {
@@ -120,7 +124,15 @@
   </header>
   <main class="stack" tabindex="-1">
     {#if app.session}
-      {#if !app.needsLogin}<Problem error={renewal.failure} />{/if}
+      {#if app.stale}
+        <div class="notice warn stale" aria-live="polite">
+          <Status
+            tone="warn"
+            text="This page may be out of date since {clock(app.stale.sinceMs, app.now)}: {app.stale.reason}"
+          />
+        </div>
+      {/if}
+      {#if !app.needsLogin}<Problem error={app.loginFailure ?? renewal.failure} />{/if}
       <current.Page />
     {:else if !app.needsLogin}
       <Problem error={session.error} />
@@ -185,6 +197,11 @@
     outline: 0;
     margin: 0 auto;
     padding: var(--s5);
+  }
+  .stale {
+    position: sticky;
+    top: 0;
+    z-index: 1;
   }
   .toast {
     position: fixed;

@@ -19,6 +19,10 @@ async function attempt(stage: Stage, name: string) {
     'config/review': { action: { rollback: 1 }, reveal: true },
     'config/conclude': { seen: state, message: '', action: { rollback: 0 } },
     'config/states': { filter: '' },
+    'access/create_token': { name: 'ci', role: 'root', days: 1 },
+    'services/on_host': { host: 'n1' },
+    'services/maintenance': { host: 'n1', enable: true, reason: '' },
+    'queues/message': { name: 'team/mail', id: '1', reveal: true },
     'events/list': { seconds: 60 },
     'jobs/list': { filter: '' },
     'jobs/get': { name: 'team/report' },
@@ -63,6 +67,7 @@ async function prepare(stage: Stage) {
 test('a user who may only read sees only its keys, and cannot write', async ({ stage, page, ui }) => {
   await stage.members()
   await prepare(stage)
+  await stage.put('services/shop.nodes/n1/agent', '{}')
   await stage.users(...['team/', 'config/shop/', 'services/'].map((prefix) => `read ${prefix} --prefix`))
   await stage.open('keys?key=team/motd')
   await ui.logIn('kim')
@@ -85,10 +90,16 @@ test('a user who may only read sees only its keys, and cannot write', async ({ s
   await expect(ui.editor).toHaveAttribute('aria-readonly', 'true')
   expect(await page.evaluate(() => [document.cookie, localStorage.length, sessionStorage.length])).toEqual(['', 0, 0])
   expect(await page.context().cookies()).toMatchObject([{ httpOnly: true, sameSite: 'Strict', path: '/console/api' }])
+  const cookies = await page.context().cookies()
+  await page.route('**/api/logout', (route) => route.abort(), { times: 1 })
+  await ui.button('Log out').click()
+  await expect(ui.main).toContainText('The logout is incomplete')
   await ui.button('Log out').click()
   await expect(ui.dialog).toContainText('Use your name')
   for (const name of CALLS)
     expect.soft((await attempt(stage, name)).message, name).toMatch(/authentication required|user name is empty/)
+  await page.context().addCookies(cookies)
+  expect(await attempt(stage, 'access/session')).toMatchObject({ code: 'AUTH_FAILED' })
 })
 
 test('a login that ends during an edit loses nothing, and the change has the browser as its author', async ({

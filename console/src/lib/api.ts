@@ -5,7 +5,8 @@ export type Key = string
 export type Range = { start: Key; end: Key | null }
 export type Session = {
   user: string | null
-  is_root: boolean
+  /** Null while the roles are unknown, for lack of a quorum. */
+  is_root: boolean | null
   is_read_only: boolean
   readable: Range[] | null
   writable: Range[] | null
@@ -141,6 +142,7 @@ export type Host = {
 }
 export type Instance = {
   id: string
+  service: string
   addr: string
   port: number
   weight: number
@@ -229,7 +231,16 @@ export type Reader = {
   reason: string
 }
 export type Configuration = {
-  items: { path: string; text: string; is_hidden: boolean; is_staged: boolean; is_encrypted: boolean }[]
+  items: {
+    path: string
+    text: string
+    is_hidden: boolean
+    is_staged: boolean
+    is_encrypted: boolean
+    is_binary: boolean
+  }[]
+  /** The items that the rollout removes. */
+  staged_removals: string[]
   /** Whether its secrets must be encrypted before they reach a member. */
   has_recipients: boolean
   revision: number
@@ -255,6 +266,7 @@ export type ConfigurationValue = {
   document: number
   profile: string | null
   is_staged: boolean
+  is_removed: boolean
   is_editable: boolean
 }
 export type ItemChange = { path: string; before: string | null; after: string | null }
@@ -295,6 +307,9 @@ export type Calls = {
   ]
   'access/explain': [{ user: string; key: Key }, { role: string; permission: Permission }[]]
   'access/change': [Action, null]
+  /** Returns the secret. */
+  'access/create_token': [{ name: string; role: string; days: number }, string]
+  'cluster/ping': [object, null]
   'cluster/status': [object, Cluster]
   'cluster/activity': [{ with_clients: boolean }, Activity[]]
   'cluster/change': [Action, null]
@@ -315,8 +330,17 @@ export type Calls = {
     Release | null,
   ]
   'events/list': [
-    { seconds: number; selector: string | null; instance?: string; only_failures?: boolean; is_unfolded?: boolean },
-    { events: TimelineEvent[]; omitted: number; gap: string | null },
+    {
+      seconds: number
+      since_ms?: number
+      until_ms?: number
+      with_releases?: boolean
+      selector: string | null
+      instance?: string
+      only_failures?: boolean
+      is_unfolded?: boolean
+    },
+    { events: TimelineEvent[]; omitted: number; gap: string | null; until_ms: number },
   ]
   'instances/get': [{ id: string }, InstanceActivity]
   'jobs/list': [{ filter: string }, States<Job>]
@@ -345,12 +369,15 @@ export type Calls = {
   ]
   'queues/list': [{ filter: string }, States<QueueCounts>]
   'queues/get': [{ name: string }, { counts: QueueCounts; oldest: Message[] }]
+  'queues/message': [{ name: string; id: Key; reveal: boolean }, Message & { value: string | null }]
   'queues/change': [{ name: string; action: 'retry' | 'delete'; ids: Key[] }, null]
   'services/hosts': [object, { rows: Host[]; unreadable: number; is_partial: boolean }]
   'services/list': [object, Rows<Service>]
   /** Each row is an `Instance` as JSON. */
   'services/instances': [{ namespace: string; service: string }, Rows<string>]
-  'services/drain': [{ namespace: string; service: string; id: string; undo: boolean }, null]
+  'services/drain': [{ namespace: string; service: string; id: string; undo: boolean }, Instance | null]
+  'services/on_host': [{ namespace: string; host: string }, Rows<string>]
+  'services/maintenance': [{ namespace: string; host: string; enable: boolean; reason: string }, null]
 }
 
 /** A failed call, with a code of the SDKs, or `UNREACHABLE` if the backend did not respond. */

@@ -44,6 +44,10 @@ class App {
   action = $state.raw<Action>()
   /** The last completed action. Pages read their data again when it changes. */
   completed = $state.raw({ message: '' })
+  /** Set while the cluster doesn't confirm what the pages show. */
+  stale = $state.raw<{ sinceMs: number; reason: string }>()
+  /** Grows when it responds again. Pages then give up their pending calls, and read their data again. */
+  recoveries = $state(0)
   isSearching = $state(false)
   now = $state(Date.now())
 }
@@ -55,7 +59,6 @@ export type ConfigDraft = {
   items: Map<string, string | null>
   schema?: string
   basedOn: number
-  reveal: boolean
   typed?: { message: string; readers: string }
 }
 

@@ -6,7 +6,7 @@ import { yaml } from '@codemirror/lang-yaml'
 import { HighlightStyle, syntaxHighlighting } from '@codemirror/language'
 import { lintGutter, setDiagnostics } from '@codemirror/lint'
 import { searchKeymap } from '@codemirror/search'
-import { EditorState, type Text, Transaction } from '@codemirror/state'
+import { EditorSelection, EditorState, type Text, Transaction } from '@codemirror/state'
 import { EditorView, highlightSpecialChars, keymap, lineNumbers } from '@codemirror/view'
 import { tags } from '@lezer/highlight'
 import { isNode, parseDocument } from 'yaml'
@@ -42,28 +42,43 @@ function locate(doc: Text, faults: Fault[]) {
   })
 }
 
+/** In a text with mixed line endings, keeps the cursor from getting between a carriage return and its line feed. */
+const beforeReturns = EditorState.transactionFilter.of((change) => {
+  const place = (at: number) => (at > 0 && change.newDoc.sliceString(at - 1, at + 1) === '\r\n' ? at - 1 : at)
+  const { ranges, mainIndex } = change.newSelection
+  if (ranges.every(({ anchor, head }) => place(anchor) === anchor && place(head) === head)) return change
+  const moved = ranges.map(({ anchor, head }) => EditorSelection.range(place(anchor), place(head)))
+  return [change, { selection: EditorSelection.create(moved, mainIndex), sequential: true }]
+})
+
 /** Creates an editor in `host`. Without `onchange`, it is read-only. */
 export function create(host: HTMLElement, label: string, language: Language, onchange?: (text: string) => void) {
   const root = host.shadowRoot ?? host.attachShadow({ mode: 'open' })
+  // A text whose lines all end with CRLF is edited without the returns, and gets them back in each line.
+  let hasCrlf = false
+  const textOf = (doc: Text) => (hasCrlf ? doc.toString().replace(/\r?\n/g, '\r\n') : doc.toString())
   const extensions = [
     [theme, syntaxHighlighting(colours), highlightSpecialChars(), lintGutter(), lineNumbers(), EditorView.lineWrapping],
     [history(), keymap.of([...defaultKeymap, ...historyKeymap, ...searchKeymap])],
     language === 'json' ? json() : language === 'yaml' ? yaml() : [],
     // By default, each carriage return would be lost.
     EditorState.lineSeparator.of('\n'),
+    beforeReturns,
     EditorState.readOnly.of(!onchange),
     EditorView.contentAttributes.of({ 'aria-label': label, tabindex: '0' }),
     EditorView.updateListener.of(({ transactions, state }) => {
       if (transactions.some((one) => one.docChanged && !one.annotation(Transaction.remote)))
-        onchange?.(state.doc.toString())
+        onchange?.(textOf(state.doc))
     }),
   ]
   const view = new EditorView({ root, parent: root, extensions })
   return {
-    show(insert: string) {
+    show(text: string) {
+      if (text === textOf(view.state.doc)) return
+      hasCrlf = text.includes('\r\n') && !/(^|[^\r]|\r\r)\n/.test(text)
+      const insert = hasCrlf ? text.replaceAll('\r\n', '\n') : text
       const annotations = [Transaction.remote.of(true), Transaction.addToHistory.of(false)]
-      if (insert !== view.state.doc.toString())
-        view.dispatch({ changes: { from: 0, to: view.state.doc.length, insert }, annotations })
+      view.dispatch({ changes: { from: 0, to: view.state.doc.length, insert }, annotations })
     },
     mark: (faults: Fault[]) => view.dispatch(setDiagnostics(view.state, locate(view.state.doc, faults))),
     focus: () => view.focus(),

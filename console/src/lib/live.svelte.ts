@@ -6,6 +6,9 @@ import { app, call } from './app.svelte'
 
 const PAUSE_MS = 250
 const RETRY_MS = 1000
+const PING_MS = 1000
+const PING_TIMEOUT_MS = 3000
+const OUTAGES = ['UNREACHABLE', 'UNAVAILABLE', 'DEADLINE_EXCEEDED', 'AMBIGUOUS']
 /** A heavy call may take this share of the time, and save up this much for a burst of changes. */
 const HEAVY_SHARE = 0.05
 const HEAVY_BURST_MS = 2000
@@ -51,6 +54,27 @@ export function changes(prefix: () => Key): Trigger {
   return trigger
 }
 
+/** Keeps `app.stale` current. A page's own calls can't tell, because they may wait for a change or take long anyway. */
+export function watchFreshness() {
+  $effect(() => {
+    if (!app.isActive || !app.session) return
+    return spawn(async (signal) => {
+      while (!signal.aborted) {
+        const sinceMs = app.stale?.sinceMs ?? Date.now() - PING_MS
+        const limited = AbortSignal.any([signal, AbortSignal.timeout(PING_TIMEOUT_MS)])
+        const failure = await call('cluster/ping', {}, limited).catch(Failure.of)
+        if (signal.aborted) return
+        if (failure && OUTAGES.includes(failure.code)) app.stale = { sinceMs, reason: failure.message }
+        else if (app.stale) {
+          app.stale = undefined
+          app.recoveries++
+        }
+        await sleep(PING_MS)
+      }
+    })
+  })
+}
+
 /** Limits the time that a heavy call takes, however often its data changes. */
 class Budget {
   private left = HEAVY_BURST_MS
@@ -84,7 +108,7 @@ export class Live<N extends keyof Calls> {
     })
     $effect(() => {
       const current = JSON.parse(request)
-      void app.completed
+      void [app.completed, app.recoveries]
       if (!current || !app.isActive) return
       const budget = new Budget()
       return spawn(async (signal) => {

@@ -26,7 +26,7 @@ export function pageOf({ kind, namespace, name }: Subject): string {
     case 'service':
       return link('services', { namespace, service: name })
     case 'host':
-      return link('hosts', { filter: nameOf({ kind, namespace, name }) })
+      return link('hosts', { namespace, host: name, filter: nameOf({ kind, namespace, name }) })
     case 'config':
       return link('configuration', { namespace: name, tab: 'releases' })
     case 'job':
@@ -48,12 +48,19 @@ export const registrationOf = ({ namespace, name }: Subject, instance: string) =
 
 export const eventsOf = (subject: Subject) => link('timeline', { subject: selectorOf(subject) })
 
+/** Returns the events of a problem's subject and all releases, from an hour before its start. */
+export function eventsBefore({ subject, since_ms }: Problem) {
+  const from = since_ms && new Date(since_ms - 3_600_000).toJSON()
+  return link('timeline', { subject: selectorOf(subject), from, releases: 'yes' })
+}
+
 /** The kinds whose names do not read as English. */
 const TITLES: Record<string, string> = {
   clocks: 'Clocks differ',
   disk: 'Disk nearly full',
   expiry: 'Certificate expiry',
   limit: 'Near a limit',
+  'lock-queue-long': 'Many waiters',
   'next-start': 'Next start would fail',
   'queue-dead-letters': 'Dead letters',
   'queue-old-message': 'Old message',

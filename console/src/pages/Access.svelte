@@ -48,7 +48,7 @@
     />
     <Command text="folkmoot user add root && folkmoot auth enable" />
   </div>
-{:else if !app.session.is_root}
+{:else if app.session.is_root === false}
   <p class="muted">You see your own roles. The other users need the role root.</p>
 {/if}
 <Loaded from={list}>
@@ -123,12 +123,19 @@
         {/snippet}
       </Table>
     </section>
-    {#if tokens.length}
+    {#if tokens.length || (app.mayAdminister && app.session?.user)}
       <section class="card">
-        <header><h2>API tokens</h2></header>
+        <header>
+          <h2>API tokens</h2>
+          {#if app.mayAdminister}
+            <button class="small" onclick={() => actions.createToken(roles.map((role) => role.name))}>
+              Create token
+            </button>
+          {/if}
+        </header>
         <Table
           label="API tokens"
-          titles={['Name', 'Expiry', 'Last used', 'Created by']}
+          titles={['Name', 'Expiry', 'Last used', 'Created by', 'Actions']}
           rows={tokens}
           id={({ name }) => name}
           empty="No API tokens."
@@ -144,6 +151,9 @@
             </td>
             <td><Time ms={last_used_ms} /></td>
             <td>{created_by || '–'}</td>
+            <td class="end">
+              {#if app.mayAdminister}<button class="bad" onclick={() => actions.revokeToken(name)}>Revoke</button>{/if}
+            </td>
           {/snippet}
         </Table>
       </section>

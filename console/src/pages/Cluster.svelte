@@ -155,7 +155,11 @@
         <header>
           <h2>Backup</h2>
           <!-- With a form, the browser streams the file to the disk. -->
-          {#if app.mayAdminister}<form method="post" action="api/backup" target="_blank">
+          {#if app.session?.is_root !== false && !app.session?.is_read_only}<form
+              method="post"
+              action="api/backup"
+              target="_blank"
+            >
               <button class="small">Download</button>
             </form>{/if}
         </header>

@@ -1,15 +1,16 @@
 <script lang="ts">
   import type { Host, Problem, Subject } from '../lib/api'
-  import { app, param } from '../lib/app.svelte'
-  import { count, matches, type Tone } from '../lib/format'
+  import { app, call, confirm, link, mayWrite, param } from '../lib/app.svelte'
+  import { count, matches, sh, toKey, type Tone } from '../lib/format'
   import { every, Live, problemsBelow } from '../lib/live.svelte'
-  import { eventsOf, nameOf, selectorOf, toneOf } from '../lib/subjects'
+  import { eventsOf, nameOf, prefixOf, selectorOf, toneOf } from '../lib/subjects'
   import Empty from '../parts/Empty.svelte'
   import Loaded from '../parts/Loaded.svelte'
   import ProblemsOf from '../parts/ProblemsOf.svelte'
   import Status from '../parts/Status.svelte'
   import Table from '../parts/Table.svelte'
   import Time from '../parts/Time.svelte'
+  import Instances from './hosts/Instances.svelte'
   import { tones } from './services/instance'
 
   type Row = { subject: Subject; tone: Tone; text: string; agent: string; address: string; since_ms: number | null }
@@ -52,6 +53,22 @@
     return [...unique.values()].sort((a, b) => WORST_FIRST.indexOf(a.tone) - WORST_FIRST.indexOf(b.tone))
   })
   const rows = $derived(all.filter((row) => matches(filter.value, nameOf(row.subject), row.address, row.text)))
+  const chosen = $derived(app.params.get('host'))
+
+  function maintain({ namespace = 'default', name: host }: Subject, enable: boolean) {
+    const command = sh`folkmoot registry maintenance ${host} --namespace ${namespace}`
+    confirm<string>({
+      title: `${enable ? 'Begin' : 'End'} the maintenance of ${host}`,
+      text: enable
+        ? 'The instances of its agent receive no requests, even after a reboot. Those that an SDK has registered need a drain.'
+        : 'Its healthy instances receive requests again, unless they are drained.',
+      fields: enable ? { reason: { label: 'Reason', isOptional: true, placeholder: 'reboot' } } : {},
+      button: enable ? 'Begin' : 'End',
+      command: ({ reason }) => command + (enable ? (reason ? sh` --reason ${reason}` : '') : ' --undo'),
+      run: ({ reason = '' }) => call('services/maintenance', { namespace, host, enable, reason }),
+      done: enable ? 'Maintenance begun' : 'Maintenance ended',
+    })
+  }
 </script>
 
 <div class="row">
@@ -71,13 +88,20 @@
           id={({ subject }) => selectorOf(subject)}
         >
           {#snippet cells({ subject, tone, text, agent, address, since_ms })}
-            <td><strong>{subject.name}</strong></td>
+            {const { namespace, name } = $derived(subject)}
+            <td><a href={link('hosts', { namespace, host: name, filter: nameOf(subject) })}>{name}</a></td>
             <td class="wrap"><Status {tone} {text} /></td>
             <td><Time ms={since_ms} /></td>
             <td>{agent}</td>
             <td class="mono">{address || '–'}</td>
             <td>{subject.namespace}</td>
-            <td class="end"><a href={eventsOf(subject)}>Events</a></td>
+            <td class="end">
+              <a href={eventsOf(subject)}>Events</a>
+              {#if agent === 'Running' && mayWrite(toKey(`.folkmoot/recipes/${prefixOf(subject)}`))}
+                {const isOut = $derived(text.startsWith(STATES.MAINTENANCE))}
+                <button onclick={() => maintain(subject, !isOut)}>{isOut ? 'End' : 'Begin'} maintenance</button>
+              {/if}
+            </td>
           {/snippet}
         </Table>
       </section>
@@ -95,3 +119,4 @@
     {#if unreadable}<p class="muted">{count(unreadable, 'host record')} could not be read.</p>{/if}
   {/snippet}
 </Loaded>
+{#if chosen}<Instances namespace={app.params.get('namespace') ?? 'default'} host={chosen} />{/if}

@@ -44,7 +44,7 @@
         >
           {#snippet cells(row)}
             <td><a href={pageOf(row.service)}>{nameOf(row.service)}</a></td>
-            <td>
+            <td class="wrap">
               <a href={registrationOf(row.service, row.id)}>{row.id}</a>
               {#if row.instance && row.instance !== id}
                 <div class="small">

@@ -37,7 +37,7 @@
   const members = $derived(cluster.data?.members ?? [])
   const leader = $derived(leaderOf(members))
   const unknown = $derived(members.find(({ state }) => state === 'unknown'))
-  const isAllRead = $derived(!!cluster.data && !cluster.error && !!problems.data && !problems.error)
+  const isAllRead = $derived(!app.stale && !!cluster.data && !cluster.error && !!problems.data && !problems.error)
   // A member that has just stopped isn't a problem yet, but the cluster isn't healthy either.
   const isAllUp = $derived(!!leader && members.every(({ state }) => state === 'up'))
   const hasEtcd = $derived(members.some(({ status }) => status?.disk_free_bytes === null))
@@ -74,9 +74,9 @@
 <Loaded from={cluster}>
   <Tiles
     tiles={[
-      membersTile(members),
+      membersTile(members, app.stale && (cluster.error || isAllUp) ? 'not confirmed' : undefined),
       leaderTile(members),
-      servicesTile(services.error ? undefined : services.data, problems.data?.problems),
+      servicesTile(services.error || app.stale ? undefined : services.data, problems.data?.problems),
       databaseTile(members),
     ]}
   />

@@ -10,15 +10,19 @@
   import Table from './Table.svelte'
   import Time from './Time.svelte'
 
-  const { title, query }: { title: string; query: Calls['events/list'][0] } = $props()
+  type Props = { title: string; query: Calls['events/list'][0]; linkToPeriod?: (until_ms: number) => string }
+  const { title, query, linkToPeriod }: Props = $props()
   const list = new Live('events/list', () => query, every(2000), { isHeavy: true })
 </script>
 
 <Loaded from={list}>
-  {#snippet children({ events, omitted, gap })}
+  {#snippet children({ events, omitted, gap, until_ms })}
     {#if gap}<div class="notice warn"><Status tone="warn" text={gap} /></div>{/if}
     <section class="card">
-      <header><h2>{title}</h2></header>
+      <header>
+        <h2>{title}</h2>
+        {#if linkToPeriod}<a href={linkToPeriod(until_ms)}>Fix period</a>{/if}
+      </header>
       <Table
         label="Events"
         titles={['Time', 'Event', 'Subject', 'Author']}
@@ -42,7 +46,7 @@
               </div>
             {/if}
           </td>
-          <td class="subject">
+          <td class={['subject', { wrap: instance }]}>
             <a href={pageOf(subject)}>{nameOf(subject) || 'Cluster'}</a>
             {#if instance && subject.kind === 'service'}
               <br />

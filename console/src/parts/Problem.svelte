@@ -13,6 +13,11 @@
     AMBIGUOUS: silent,
     PERMISSION_DENIED: 'You lack the permission for this.',
   }
+  /** The store gives these the code of an outage. */
+  const refusals = [
+    [/for learner$/, 'This member is a learner. Open the console of a voter.'],
+    [/unhealthy cluster/i, 'The change was refused, because it could cost the quorum. Nothing has changed.'],
+  ] as const
 </script>
 
 {#if error}
@@ -20,9 +25,7 @@
   <div class="notice bad" role="alert">
     <Status
       tone="bad"
-      text={message.endsWith('for learner')
-        ? 'This member is a learner. Open the console of a voter.'
-        : (titles[error.code] ?? message)}
+      text={refusals.find(([pattern]) => pattern.test(message))?.[1] ?? titles[error.code] ?? message}
     />
     <p class="muted small">
       {#if titles[error.code]}{message}.{/if}

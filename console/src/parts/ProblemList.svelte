@@ -3,7 +3,7 @@
   import type { Problem } from '../lib/api'
   import { call, confirm, link, mayWrite } from '../lib/app.svelte'
   import { count, number, sh, toKey } from '../lib/format'
-  import { eventsOf, nameOf, pageOf, prefixOf, selectorOf, titleOf, toneOf } from '../lib/subjects'
+  import { eventsBefore, nameOf, pageOf, prefixOf, selectorOf, titleOf, toneOf } from '../lib/subjects'
   import Command from './Command.svelte'
   import Status from './Status.svelte'
   import Time from './Time.svelte'
@@ -54,7 +54,7 @@
         {#if problem.instance}
           <a class="small action" href={link('instance', { id: problem.instance })}>Instance {problem.instance}</a>
         {/if}
-        <a class="small action" href={eventsOf(subject)}>Events</a>
+        <a class="small action" href={eventsBefore(problem)}>Events</a>
         {#if mayDismiss(problem)}
           <button class="small" onclick={() => toggle(problem)}>{is_dismissed ? 'Restore' : 'Dismiss'}</button>
         {/if}

@@ -1,23 +1,32 @@
-<!-- @component The search of `/`: pages, services, configurations, keys and values. -->
+<!-- @component The search of `/`: pages, subjects, instances, keys and values. -->
 <script lang="ts">
   import Magnifier from '@lucide/svelte/icons/search'
-  import { Failure, type Key, type Match } from '../lib/api'
+  import { Failure, type Key, type Match, type Subject } from '../lib/api'
   import { app, call, link } from '../lib/app.svelte'
   import { capital, count, matches, size } from '../lib/format'
   import { Live, sleep, spawn } from '../lib/live.svelte'
+  import { nameOf, pageOf, registrationOf, selectorOf, service, withEffects } from '../lib/subjects'
   import Dialog from './Dialog.svelte'
   import Problem from './Problem.svelte'
 
   const { pages }: { pages: string[] } = $props()
   /** A search stops after this many further bytes or matches, until the user continues it. */
   const [ROUND_BYTES, ROUND_MATCHES] = [200e6, 50]
-  const NAMED_MAX = 5
+  const NAMED_MAX = 12
   const services = new Live('services/list', () => ({}))
   const configs = new Live('config/list', () => ({}))
   const nothing = () => ({ matches: [] as Match[], next: null as Key | null, keys: 0, bytes: 0 })
 
   let text = $state('')
   let prefix = $state('')
+  const hosts = new Live('services/hosts', () => ({}))
+  // Only its problem names a lost service or host.
+  const problems = new Live('problems/list', () =>
+    services.data ? { prefix: 'services/', without_services: false } : null,
+  )
+  const filter = () => (text && !prefix ? { filter: text } : null)
+  const jobs = new Live('jobs/list', filter)
+  const queues = new Live('queues/list', filter)
   let found = $state.raw(nothing())
   let error = $state.raw<Failure>()
   let isRunning = $state(false)
@@ -57,26 +66,52 @@
     return () => stop()
   })
 
+  const subjects = $derived.by(() => {
+    const all: Subject[] = [
+      ...(services.data?.rows ?? []).map(({ namespace, name }) => service(namespace, name)),
+      ...withEffects(problems.data?.problems ?? []).flatMap(({ subject }) => (subject.namespace ? subject : [])),
+      ...(configs.data?.names ?? []).map((name) => ({ kind: 'config' as const, name })),
+      ...(hosts.data?.rows ?? []).map(({ namespace, name }) => ({ kind: 'host' as const, namespace, name })),
+      ...(jobs.data?.rows ?? []).map(({ name }) => ({ kind: 'job' as const, name })),
+      ...(queues.data?.rows ?? []).map(({ name }) => ({ kind: 'queue' as const, name })),
+    ]
+    return [...new Map(all.map((subject) => [selectorOf(subject), subject])).values()]
+  })
+
+  /** An exact name comes first, and then the names that begin with the text. */
+  function rank({ name }: { name: string }) {
+    const [own, wanted] = [name.toLowerCase(), text.trim().toLowerCase()]
+    return own === wanted ? 0 : own.startsWith(wanted) ? 1 : 2
+  }
+
+  function ofSubject(subject: Subject) {
+    const isConfig = subject.kind === 'config'
+    const href = isConfig ? link('configuration', { namespace: subject.name }) : pageOf(subject)
+    return {
+      kind: isConfig ? 'Configuration' : capital(subject.kind),
+      name: subject.name,
+      note: subject.namespace ?? '',
+      href,
+    }
+  }
+
+  function ofInstance({ key }: Match) {
+    const [, namespace = '', name = '', id] = key.match(/^services\/([^/\\]+)\/([^/\\]+)\/([^/\\]+)$/) ?? []
+    if (!id || namespace.endsWith('.nodes') || !matches(text, id)) return []
+    return { kind: 'Instance', name: id, note: name, href: registrationOf(service(namespace, name), id) }
+  }
+
   const results = $derived.by(() => {
-    const named = <T extends { name: string }>(all: T[] = []) =>
-      all.filter(({ name }) => text && !prefix && matches(text, name)).slice(0, NAMED_MAX)
     const key = (name: Key, note: string) => ({ kind: 'Key', name, note, href: link('keys', { key: name }) })
-    return [
+    const named = [
       ...pages
-        .filter((name) => !prefix && matches(text, name))
+        .filter((name) => matches(text, name))
         .map((name) => ({ kind: 'Page', name: capital(name), note: '', href: link(name) })),
-      ...named(services.data?.rows).map(({ name, namespace }) => ({
-        kind: 'Service',
-        name,
-        note: namespace,
-        href: link('services', { namespace, service: name }),
-      })),
-      ...named(configs.data?.names.map((name) => ({ name }))).map(({ name }) => ({
-        kind: 'Configuration',
-        name,
-        note: '',
-        href: link('configuration', { namespace: name }),
-      })),
+      ...subjects.filter((subject) => text && matches(text, nameOf(subject))).map(ofSubject),
+      ...found.matches.flatMap(ofInstance),
+    ]
+    return [
+      ...(prefix ? [] : named.sort((a, b) => rank(a) - rank(b)).slice(0, NAMED_MAX)),
       ...found.matches.map((match) =>
         key(match.key, match.excerpt?.replace(/[\p{C}\ufffd]+/gu, ' ') ?? 'value hidden'),
       ),
@@ -116,7 +151,7 @@
       aria-expanded="true"
       aria-controls="results"
       aria-activedescendant={results.length ? `result-${selected}` : undefined}
-      placeholder="Search services, configuration, keys and values"
+      placeholder="Search names, keys and values"
       spellcheck="false"
       autocomplete="off"
       bind:value={text}

@@ -26,9 +26,6 @@ pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 pub struct Login {
     pub user: String,
     pub token: String,
-    /// Whether a logout can end the login in the store.
-    #[serde(default)]
-    pub has_issuer: bool,
     /// The auth revision of the user's creation or last logout; 0 with etcd.
     #[serde(default)]
     pub logins_since: u64,

@@ -2,9 +2,14 @@
 
 use memchr::memmem;
 
-const WORDS: [&str; 11] = [
+const WORDS: [&str; 16] = [
     "password",
     "passwd",
+    "passphrase",
+    "_pass",
+    "-pass",
+    ".pass",
+    "pwd",
     "secret",
     "token",
     "credential",
@@ -15,8 +20,9 @@ const WORDS: [&str; 11] = [
     "private_key",
     "private-key",
 ];
-/// Keys in PEM, addresses of MySQL, and variables of Kubernetes in protobuf.
-const MARKS: [&str; 4] = ["private key-----", "private key block-----", "@tcp(", "password\x12"];
+/// Keys of PEM and of age, addresses of MySQL, and variables of Kubernetes in protobuf.
+const MARKS: [&str; 5] =
+    ["age-secret-key-", "private key-----", "private key block-----", "@tcp(", "password\x12"];
 /// After one of the words, these name the place of a secret.
 const REFERENCES: [&str; 4] = ["name", "ref", "file", "path"];
 /// The separators between a name and its value.
@@ -37,10 +43,18 @@ pub fn is_secret(key: &[u8], value: &[u8]) -> bool {
     // The second form has its slashes escaped, as JSON allows.
     let scheme_ends = ["://", r":\/\/"];
     is_configuration(&key)
+        || (key.starts_with(b"config/") && schema_may_hold_secret(&value))
         || WORDS.iter().any(|word| contains(&key, word))
         || MARKS.iter().any(|mark| contains(&value, mark))
         || scheme_ends.iter().any(|end| rests_after(&value, end).any(has_url_password))
         || WORDS.iter().any(|word| rests_after(&value, word).any(is_assigned))
+}
+
+/// Returns whether a text may be a schema that has both a secret and literal values.
+pub fn schema_may_hold_secret(schema: &[u8]) -> bool {
+    let schema = schema.to_ascii_lowercase();
+    let has_literal = ["default", "examples", "const", "enum"].iter().any(|word| contains(&schema, word));
+    has_literal && WORDS.iter().chain(&MARKS).chain(&["writeonly", "@"]).any(|word| contains(&schema, word))
 }
 
 fn contains(text: &[u8], word: &str) -> bool {
@@ -112,6 +126,11 @@ mod tests {
             ("app", "password_prod:\n  x", true),
             ("app", r"postgres:\/\/kim:x@db", true),
             ("app", r#"{"password": "***"}"#, false),
+            ("app/DB_PASS", "x", true),
+            ("app", "HOST=db\nDB_PASS=x", true),
+            ("app", "AGE-SECRET-KEY-1QQQ", true),
+            ("config/shop/schema", r#"{"properties":{"pin":{"writeOnly":true,"default":"1"}}}"#, true),
+            ("config/shop/schema", r#"{"properties":{"rps":{"default":1}}}"#, false),
             ("config/version", "42", false),
         ] {
             assert_eq!(is_secret(key.as_bytes(), value.as_bytes()), expected, "{key} {value}");

@@ -133,3 +133,39 @@ export function revoke(role: string, { kind, key, end }: Permission) {
     done: 'Permission revoked',
   })
 }
+
+export const createToken = (roles: string[]) =>
+  confirm({
+    title: 'Create an API token',
+    fields: {
+      name: { label: 'Name', placeholder: 'deploy' },
+      role: { label: 'Role', options: [...roles.filter((role) => role !== 'root'), 'root'] },
+      days: { label: 'Valid for days', value: '90' },
+    },
+    button: 'Create',
+    command: ({ name, role, days }) =>
+      sh`folkmoot token create ${name || 'NAME'} --role ${role} --expires-in ${`${days}d`}`,
+    async run({ name, role, days }) {
+      if (!/^[1-9]\d{0,5}$/.test(days)) throw new Error('enter a whole number of days, such as 90')
+      const secret = await call('access/create_token', { name, role, days: Number(days) })
+      confirm({
+        title: `The secret of ${name}`,
+        text: 'Copy it now, because it can’t be shown again. It is the password of the user token.',
+        command: () => secret,
+        button: 'Done',
+        run() {},
+      })
+    },
+    done: 'Token created',
+  })
+
+export const revokeToken = (name: string) =>
+  confirm({
+    title: `Revoke the token ${name}`,
+    text: 'Applications that use it lose their access at once. This cannot be undone.',
+    button: 'Revoke',
+    isDangerous: true,
+    command: () => sh`folkmoot token revoke ${name}`,
+    run: () => change('revoke_token', { name }),
+    done: 'Token revoked',
+  })

@@ -15,12 +15,7 @@
   import Status from '../../parts/Status.svelte'
   import { audience, releaseForm } from './audience'
 
-  const {
-    namespace,
-    config,
-    reveal,
-    mayPublish,
-  }: { namespace: string; config: Configuration; reveal: boolean; mayPublish: boolean } = $props()
+  const { namespace, config, mayPublish }: { namespace: string; config: Configuration; mayPublish: boolean } = $props()
   /** The schema's place in the address. No item begins with a slash. */
   const SCHEMA = '/schema'
   const draft = $derived(drafts.configs.get(namespace))
@@ -34,7 +29,7 @@
   const faults = $derived(faultsOf(error?.message ?? '', path ?? ''))
 
   function change(path: string, text: string | null) {
-    const next = { basedOn: config.revision, ...draft, reveal, items: new Map(draft?.items) }
+    const next = { basedOn: config.revision, ...draft, items: new Map(draft?.items) }
     if (path === SCHEMA) next.schema = text === (config.schema ?? '') ? undefined : (text ?? '')
     else if (text === (stored.get(path)?.text ?? null)) next.items.delete(path)
     else next.items.set(path, text)
@@ -66,6 +61,11 @@
     const changes = [...draft.items].map(([path, after]) => ({ path, before: stored.get(path)?.text ?? null, after }))
     if (draft.schema !== undefined)
       changes.push({ path: 'Schema', before: config.schema, after: draft.schema.trim() ? draft.schema : null })
+    // The user may have hidden the secrets again since the edit.
+    for (const change of changes.filter(({ after }) => after !== null)) {
+      if (stored.get(change.path)?.is_hidden || change.before === '***')
+        Object.assign(change, { before: '***', after: '*** (changed; show the secrets to compare it)' })
+    }
     confirm({
       title: `Publish to ${namespace}`,
       ...releaseForm(config, draft.typed),
@@ -105,6 +105,11 @@
           </span>{:else if stored.get(item)?.is_staged}<span class="tag accent">staged</span>{/if}
       </a>
     {/each}
+    {#each config.staged_removals.filter((item) => !paths.includes(item)) as item (item)}
+      <a class="entry" href={here({ tab: 'values', filter: item })}>
+        <File /><span class="clip grow">{item}</span><span class="tag bad">removal staged</span>
+      </a>
+    {/each}
     <a class="entry" href={here({ item: SCHEMA })} aria-current={path === SCHEMA}>
       <Braces /><span class="grow">Schema</span>{#if draft?.schema !== undefined}<span class="tag warn">
           edited
@@ -141,7 +146,7 @@
             {text}
             {faults}
             language={path === SCHEMA ? 'json' : languageOf(path)}
-            onchange={mayPublish && !isHidden && !isEncrypted && edited !== null
+            onchange={mayPublish && !isHidden && !isEncrypted && !stored.get(path)?.is_binary && edited !== null
               ? (text) => change(path, text)
               : undefined}
           />
@@ -156,6 +161,11 @@
           </footer>
         {:else if isHidden}
           <footer class="small">This item has hidden secrets. Show them to {mayPublish ? 'edit' : 'read'} it.</footer>
+        {:else if stored.get(path)?.is_binary}
+          <footer class="small">
+            This item isn’t valid UTF-8, so an edit here would change other bytes too. Save it as UTF-8, and publish it
+            with <code>folkmoot config set</code>.
+          </footer>
         {:else if mayPublish && hasRecipients}
           <footer class="small">
             Type no secret here: the console cannot encrypt it. Paste the output of

@@ -1,7 +1,7 @@
 <!-- @component One configuration: its rollout, and the tabs for items, values, releases and readers. -->
 <script lang="ts">
   import type { Configuration, Release } from '../../lib/api'
-  import { app, call, confirm, drafts, here, mayWrite } from '../../lib/app.svelte'
+  import { app, call, confirm, here, mayWrite } from '../../lib/app.svelte'
   import { capital, count, sh, toKey } from '../../lib/format'
   import { Live, type Trigger } from '../../lib/live.svelte'
   import Empty from '../../parts/Empty.svelte'
@@ -16,8 +16,7 @@
   import Values from './Values.svelte'
 
   const { namespace, trigger }: { namespace: string; trigger: Trigger } = $props()
-  // svelte-ignore state_referenced_locally (each namespace gets its own component)
-  let reveal = $state(drafts.configs.get(namespace)?.reveal ?? false)
+  let reveal = $state(false)
   const prefix = $derived(toKey(`config/${namespace}/`))
   // svelte-ignore state_referenced_locally (the trigger never changes)
   const live = new Live('config/get', () => ({ namespace, reveal }), trigger)
@@ -113,12 +112,7 @@
         </a>
       {/each}
       <span class="grow"></span>
-      <!-- A draft is compared with the stored text, so both must stay readable. -->
-      <button
-        class="quiet"
-        disabled={!!live.error || (reveal && drafts.configs.has(namespace))}
-        onclick={() => (reveal = !reveal)}
-      >
+      <button class="quiet" disabled={!reveal && !!live.error} onclick={() => (reveal = !reveal)}>
         {reveal ? 'Hide' : 'Show'} secrets
       </button>
     </nav>
@@ -127,7 +121,7 @@
     {:else if tab === 'values'}
       <Values {namespace} {config} {reveal} {mayPublish} {trigger} />
     {:else if tab !== 'readers'}
-      <Items {namespace} {config} {reveal} {mayPublish} />
+      <Items {namespace} {config} {mayPublish} />
     {:else if readers.length}
       <section class="card">
         <Table

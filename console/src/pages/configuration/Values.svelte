@@ -82,6 +82,7 @@
           <td class="wrap">
             <code>{text}</code>
             {#if is_staged}<span class="tag accent">staged</span>{/if}
+            {#if row.is_removed}<span class="tag bad">removal staged</span>{/if}
           </td>
           <td>
             <a href={here({ tab: 'items', item, filter: null })}>{item}</a>

@@ -22,7 +22,12 @@
   const list = new Live('keys/list', () => ({ prefix, from }), trigger)
   const open = new SvelteSet<Key>()
   let showsMore = $state(false)
-  const only = $derived(list.data?.children.length === 1 ? list.data.children[0] : undefined)
+  // A write moves the start of each later page. Without its last keys, a page would drop the pages after it.
+  let data = $state.raw<typeof list.data>()
+  $effect.pre(() => {
+    if (list.data) data = list.data
+  })
+  const only = $derived(data?.children.length === 1 ? data.children[0] : undefined)
 
   $effect(() => {
     if (prefix.split('/').length <= DEPTH_MAX)
@@ -30,10 +35,10 @@
   })
 </script>
 
-{#if !prefix || !list.data}<Problem error={list.error} />{/if}
-{#if list.data}
+{#if !prefix || !data}<Problem error={list.error} />{/if}
+{#if data}
   <ul>
-    {#each list.data.children as key (key)}
+    {#each data.children as key (key)}
       {const name = $derived(key.slice(prefix.length, prefix.length + 200))}
       <li>
         {#if name && key.endsWith('/')}
@@ -51,8 +56,8 @@
       <li class="entry muted">{app.session?.readable ? 'No keys that you may read' : 'No keys yet'}</li>
     {/each}
   </ul>
-  {#if list.data.next !== null}
-    {#if showsMore}<Tree {prefix} from={list.data.next} {selected} {trigger} />{:else}<button
+  {#if data.next !== null}
+    {#if showsMore}<Tree {prefix} from={data.next} {selected} {trigger} />{:else}<button
         class="quiet"
         onclick={() => (showsMore = true)}
       >

@@ -6,7 +6,8 @@ import { highest, leaderOf, spaceTone } from '../../lib/cluster'
 import { count, number, size, type Tile, trouble } from '../../lib/format'
 import { lostServices, withEffects } from '../../lib/subjects'
 
-export function membersTile(members: Member[]): Tile {
+export function membersTile(members: Member[], doubt?: string): Tile {
+  if (doubt) return ['Members up', '–', doubt, { href: link('cluster'), tone: 'warn' }]
   const up = members.filter(({ state }) => state === 'up')
   const voters = (among: Member[]) => among.filter(({ role }) => role === 'voter').length
   const spare = voters(up) - Math.floor(voters(members) / 2) - 1

@@ -1,7 +1,7 @@
 <!-- @component One queue: its oldest dead letters and messages. -->
 <script lang="ts">
   import type { Message, Subject } from '../../lib/api'
-  import { call, confirm, link, mayWrite } from '../../lib/app.svelte'
+  import { app, call, confirm, here, link, mayWrite } from '../../lib/app.svelte'
   import { capital, count, number, sh, size, toKey, trouble } from '../../lib/format'
   import { every, Live, problemsBelow } from '../../lib/live.svelte'
   import { eventsOf, prefixOf } from '../../lib/subjects'
@@ -11,6 +11,7 @@
   import Table from '../../parts/Table.svelte'
   import Tiles from '../../parts/Tiles.svelte'
   import Time from '../../parts/Time.svelte'
+  import WholeMessage from './Message.svelte'
 
   const { name }: { name: string } = $props()
   const subject: Subject = $derived({ kind: 'queue', name })
@@ -57,7 +58,9 @@
       {#snippet cells(message)}
         <td class="wrap">
           <code>{message.excerpt ?? 'value hidden'}</code>
-          <div class="muted small">{message.id}, {size(message.size_bytes)}</div>
+          <div class="muted small">
+            <a href={here({ message: message.id })}>{message.id}</a>, {size(message.size_bytes)}
+          </div>
         </td>
         <td><Status tone={tones[message.state]} text={capital(message.state)} /></td>
         <td class="end">{message.attempts}</td>
@@ -84,6 +87,7 @@
   <a class="related" href={eventsOf(subject)}>Events</a>
 </div>
 <ProblemsOf from={problems} where={(other) => other.kind === 'queue' && other.name === name} />
+{#each app.params.getAll('message').slice(0, 1) as id (id)}<WholeMessage {name} {id} />{/each}
 <Loaded from={live}>
   {#snippet children({ counts, oldest })}
     <Tiles

@@ -55,7 +55,7 @@
         >
           {#snippet cells(instance)}
             {const key = $derived(prefix + toKey(instance.id))}
-            <td>
+            <td class="wrap">
               <a href={link('services', { namespace, service, instance: instance.id })}>{instance.id}</a>
               {#each instance.tags.slice(0, 5) as tag}<span class="tag">{tag}</span>{/each}
             </td>

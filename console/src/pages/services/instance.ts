@@ -27,12 +27,18 @@ export function drain(namespace: string, service: string, { id, health }: Instan
   confirm({
     title: `${button} ${id}`,
     text: request.undo
-      ? 'The instance receives requests again.'
+      ? 'The instance receives requests again, if it is healthy.'
       : `The instance stays registered, and receives no new requests.${isLast ? ' No other instance is up.' : ''}`,
     button,
     isDangerous: isLast,
     command: () => command,
-    run: () => call('services/drain', request),
+    async run() {
+      const after = await call('services/drain', request)
+      if (request.undo && after?.health === 'MAINTENANCE')
+        throw new Error(
+          `the instance is not drained, but stays out while it or its host is in maintenance (${after.reason})`,
+        )
+    },
     done: `${button}ed`,
   })
 }

@@ -1,6 +1,7 @@
 //! The caller's login, and users and roles.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use folkmoot_client::permissions::{self, RecipePermission};
 use folkmoot_client::{Access, Client, ErrorKind, Get, Keys, Permission};
@@ -42,7 +43,7 @@ pub async fn log_in(caller: &Caller, Credentials { user, password }: Credentials
         }
         response => response?,
     };
-    Ok(Some(Login { user: account.user, token, has_issuer: false, logins_since: account.logins_since }))
+    Ok(Some(Login { user: account.user, token, logins_since: account.logins_since }))
 }
 
 /// Fails with `AuthFailed` unless the store accepts the caller's login, or needs none. Works without a quorum.
@@ -100,7 +101,11 @@ pub async fn session(caller: &Caller, _: Nothing) -> Result<Value> {
         Ok(roles) => roles,
         Err(error) if error.kind() == ErrorKind::AuthFailed => return Err(error.into()),
         // Without a quorum the roles are unknown, and the overview is needed most.
-        Err(_) => return Ok(session),
+        Err(_) => {
+            session["is_root"] = json!(null);
+            session["writable"] = json!([]);
+            return Ok(session);
+        }
     };
 
     session["is_root"] = json!(false);
@@ -214,6 +219,20 @@ pub enum Change {
     Grant { role: String, access: String, key: Key, is_prefix: bool },
     Permit { role: String, right: RecipePermission, name: String, key_prefix: String },
     Revoke { role: String, key: Key, end: Key },
+    RevokeToken { name: String },
+}
+
+#[derive(Deserialize)]
+pub struct NewToken {
+    name: String,
+    role: String,
+    days: u32,
+}
+
+/// Creates an API token, and returns its secret.
+pub async fn create_token(caller: &Caller, NewToken { name, role, days }: NewToken) -> Result<String> {
+    let ttl = Duration::from_secs(24 * 60 * 60) * days;
+    Ok(caller.store()?.logins().create_token(&name, vec![role], ttl).await?.secret)
 }
 
 pub async fn change(caller: &Caller, change: Change) -> Result<()> {
@@ -239,6 +258,7 @@ pub async fn change(caller: &Caller, change: Change) -> Result<()> {
         Change::Permit { role, right, name, key_prefix } => {
             permissions::permit(&store, &role, &[(right, name)], &key_prefix).await.map(drop)
         }
+        Change::RevokeToken { name } => store.logins().revoke_token(&name).await,
         Change::Revoke { role, key, end } => {
             let request =
                 AuthRoleRevokePermissionRequest { role, key: key.0.into(), range_end: end.0.into() };

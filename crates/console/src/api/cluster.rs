@@ -146,6 +146,21 @@ fn describe(report: &MemberReport) -> Value {
     })
 }
 
+/// Succeeds if the cluster has a quorum, and the console can reach it.
+pub async fn ping(caller: &Caller, _: Nothing) -> Result<()> {
+    let store = caller.store()?;
+    let messages = store.messages();
+    match tokio::time::timeout(
+        CONNECT_TIMEOUT,
+        messages.member_list(MemberListRequest { linearizable: true }),
+    )
+    .await
+    {
+        Ok(response) => Ok(response.map(drop)?),
+        Err(_) => Err(Error::new(ErrorKind::Unavailable, "no majority of the members has responded")),
+    }
+}
+
 /// Returns the members with their state, and the active alarms.
 pub async fn status(caller: &Caller, _: Nothing) -> Result<Value> {
     let cluster = facts(caller).await?;

@@ -3,7 +3,7 @@
 //! A request with options rejects unknown fields: a mistyped `percent` would publish to all readers. The browser adds
 //! `readable` to every request.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher as _};
 
 use bytes::Bytes;
@@ -21,7 +21,7 @@ use super::values::Table;
 use crate::caller::Caller;
 use crate::error::{Error, Result};
 use crate::scan::{Content, Readable, Scan};
-use crate::secret::is_secret;
+use crate::secret::{is_secret, schema_may_hold_secret};
 
 const PREFIX: &str = "config/";
 const NAMESPACES_MAX: usize = 2000;
@@ -110,6 +110,8 @@ pub async fn get(caller: &Caller, Namespace { namespace, reveal }: Namespace) ->
     let staged = config.staged().await?;
     let rollout =
         staged.as_ref().and_then(|staged| releases.iter().find(|release| release.number == staged.release));
+    let removals = staged.iter().flat_map(|staged| &staged.items).filter(|(_, value)| value.is_none());
+    let staged_removals = Vec::from_iter(removals.map(|(path, _)| path.clone()));
     let items = with_staged(items, staged);
 
     let secrets = if reveal { Secrets::default() } else { config.secrets().await? };
@@ -117,7 +119,7 @@ pub async fn get(caller: &Caller, Namespace { namespace, reveal }: Namespace) ->
         let hidden = if reveal { None } else { hidden_text(&secrets, path, value) };
         json!({
             "path": path, "is_staged": is_staged, "is_hidden": hidden.is_some(),
-            "is_encrypted": Secrets::is_encrypted(path, value),
+            "is_encrypted": Secrets::is_encrypted(path, value), "is_binary": str::from_utf8(value).is_err(),
             "text": hidden.unwrap_or_else(|| String::from_utf8_lossy(value).into_owned()),
         })
     }));
@@ -126,11 +128,12 @@ pub async fn get(caller: &Caller, Namespace { namespace, reveal }: Namespace) ->
     // In doubt, the page takes the precautions for encrypted secrets.
     let has_recipients = !config.recipients().await.is_ok_and(|recipients| recipients.is_empty());
     let readers = config.readers().await?;
-    let schema = schema.map(|text| if !reveal && may_hold_secret(&text) { MASK.into() } else { text });
+    let schema = schema
+        .map(|text| if !reveal && schema_may_hold_secret(text.as_bytes()) { MASK.into() } else { text });
 
     Ok(json!({
         "items": items, "revision": revision, "schema": schema, "releases": releases, "rollout": rollout,
-        "readers": readers, "state": state, "has_recipients": has_recipients,
+        "readers": readers, "state": state, "has_recipients": has_recipients, "staged_removals": staged_removals,
     }))
 }
 
@@ -167,7 +170,9 @@ pub async fn values(caller: &Caller, Namespace { namespace, reveal }: Namespace)
     // The sort is stable, so the staged text of an item follows the current one.
     let mut texts =
         Vec::from_iter(items.into_iter().map(|(path, value)| (path, Item { value, is_staged: false })));
+    let mut changed = BTreeSet::new();
     for (path, value) in staged.into_iter().flat_map(|staged| staged.items) {
+        changed.insert(path.clone());
         texts.extend(value.map(|value| (path, Item { value, is_staged: true })));
     }
     texts.sort_by(|(one, _), (other, _)| one.cmp(other));
@@ -176,6 +181,7 @@ pub async fn values(caller: &Caller, Namespace { namespace, reveal }: Namespace)
     for (path, Item { value, is_staged }) in texts {
         table.add(&path, &value, secrets.as_ref(), is_staged);
     }
+    table.mark_removals(&changed);
     Ok(table)
 }
 
@@ -184,12 +190,6 @@ fn state(items: &impl Hash, releases: &[Release]) -> String {
     let mut hasher = DefaultHasher::new();
     (items, releases.first().map(|release| release.number)).hash(&mut hasher);
     hasher.finish().to_string()
-}
-
-/// Returns whether a schema has both a secret and literal values.
-fn may_hold_secret(schema: &str) -> bool {
-    let has_any = |words: [&str; 3]| words.iter().any(|word| schema.contains(word));
-    has_any(["writeOnly", "password", "secret"]) && has_any(["\"default\"", "\"examples\"", "\"const\""])
 }
 
 #[derive(Deserialize)]
@@ -391,7 +391,7 @@ pub async fn review(
     let mut changes = masked(&config, preview.items, reveal).await?;
     if let Some(mut schema) = preview.schema {
         for text in [&mut schema.before, &mut schema.after].into_iter().flatten() {
-            if !reveal && may_hold_secret(text) {
+            if !reveal && schema_may_hold_secret(text.as_bytes()) {
                 *text = MASK.into();
             }
         }

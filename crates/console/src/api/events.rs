@@ -1,7 +1,9 @@
 //! The timeline, as `folkmoot-oncall` derives it.
 
+use std::collections::VecDeque;
+
 use folkmoot_client::recipes::decode::Process;
-use folkmoot_oncall::timeline::{self, Event, Query};
+use folkmoot_oncall::timeline::{self, Event, EventKind, Query};
 use serde::{Deserialize, Serialize};
 
 use super::now_ms;
@@ -11,11 +13,18 @@ use crate::scan::Readable;
 use crate::timeline::{Row, Rows, View};
 
 const MS_PER_SECOND: i64 = 1000;
+const RELEASES_MAX: usize = 200;
 
 #[derive(Deserialize)]
 pub struct List {
-    /// Length of the period that ends now. The clock of a browser may be wrong, so it sends no time.
+    /// Length of the period. It ends now by default, because a browser's clock may be wrong.
     seconds: u32,
+    /// The bounds of a fixed period, in milliseconds since 1970.
+    since_ms: Option<i64>,
+    until_ms: Option<i64>,
+    /// Whether the releases of all configurations join the events of the selected subject.
+    #[serde(default)]
+    with_releases: bool,
     selector: Option<String>,
     /// Only the events of this instance.
     instance: Option<String>,
@@ -30,6 +39,20 @@ pub struct Events {
     events: Vec<Row>,
     omitted: usize,
     gap: Option<String>,
+    until_ms: i64,
+}
+
+fn is_release(event: &Event) -> bool {
+    use EventKind::*;
+    matches!(
+        event.kind,
+        ReleasePublished
+            | ReleaseRolledBack
+            | RolloutStarted
+            | RolloutPromoted
+            | RolloutAborted
+            | ItemsChanged
+    )
 }
 
 /// Returns whether an event names the instance, or one of its registrations or processes.
@@ -43,21 +66,33 @@ fn is_about(event: &Event, id: &str) -> bool {
 }
 
 /// Returns the newest events of a period, the oldest of them first.
-pub async fn list(
-    caller: &Caller,
-    List { seconds, selector, instance, view, readable }: List,
-) -> Result<Events> {
-    let since_ms = now_ms() - i64::from(seconds) * MS_PER_SECOND;
-    let query = Query { since_ms, selector, limit: 0 };
+pub async fn list(caller: &Caller, list: List) -> Result<Events> {
+    let List { seconds, since_ms, until_ms, with_releases, selector, instance, view, readable } = list;
+    let (store, scope) = (caller.store()?, readable.scope());
+    let end_ms = until_ms.unwrap_or_else(now_ms);
+    let since_ms = since_ms.unwrap_or(end_ms.saturating_sub(i64::from(seconds) * MS_PER_SECOND));
+    let is_in_period = |event: &Event| until_ms.is_none() || event.time_ms <= until_ms;
+
+    let mut releases = VecDeque::<Event>::new();
+    if let Some(selector) = selector.as_ref().filter(|_| with_releases) {
+        let query = Query { since_ms, selector: Some("config:".to_owned()), limit: RELEASES_MAX };
+        let is_wanted = |event: &Event| {
+            is_release(event) && is_in_period(event) && !event.subject.is_selected_by(selector)
+        };
+        releases = timeline::read_matching(&store, &scope, &query, is_wanted).await?.events.into();
+    }
 
     let mut rows = Rows::new(view);
     let add = |event: &Event| {
-        if instance.as_ref().is_none_or(|id| is_about(event, id)) {
+        let earlier = releases.partition_point(|release| release.time_ms <= event.time_ms);
+        releases.drain(..earlier).for_each(|release| rows.push(&release));
+        if is_in_period(event) && instance.as_ref().is_none_or(|id| is_about(event, id)) {
             rows.push(event);
         }
     };
-    let gap = timeline::for_each(&caller.store()?, &readable.scope(), &query, add).await?;
+    let gap = timeline::for_each(&store, &scope, &Query { since_ms, selector, limit: 0 }, add).await?;
+    releases.iter().for_each(|release| rows.push(release));
 
     let (events, omitted) = rows.finish();
-    Ok(Events { events, omitted, gap })
+    Ok(Events { events, omitted, gap, until_ms: end_ms })
 }

@@ -78,6 +78,8 @@ calls! {
     Read Data access::list;
     Read Data access::explain;
     Change Small access::change;
+    Change Small access::create_token;
+    Read Small cluster::ping;
     Read Small cluster::status;
     Read Small cluster::activity;
     Change Small cluster::change;
@@ -107,11 +109,14 @@ calls! {
     Change Small problems::change;
     Read Data queues::list;
     Read Data queues::get;
+    Read Data queues::message;
     Change Data queues::change;
     Read Data services::list;
     Read Data services::instances;
     Read Data services::hosts;
+    Read Data services::on_host;
     Change Worker services::drain;
+    Change Data services::maintenance;
 }
 
 fn unknown() -> Error {

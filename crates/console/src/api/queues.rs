@@ -1,5 +1,7 @@
 //! Queues, their oldest messages, and their dead letters.
 
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
 use folkmoot_client::embedding::{is_over_limit, limit_reads};
 use folkmoot_client::{ErrorKind, MessageState, MessageStatus, QueueStatus, RecipeKind};
 use serde::Deserialize;
@@ -68,6 +70,22 @@ pub async fn get(caller: &Caller, Get { name }: Get) -> Result<Value> {
         }
     }
     Ok(json!({ "counts": counts(status), "oldest": oldest }))
+}
+
+#[derive(Deserialize)]
+pub struct Message {
+    name: String,
+    id: Key,
+    reveal: bool,
+}
+
+/// Returns a whole message, with its value in Base64. One that looks like a secret has no value unless `reveal` is set.
+pub async fn message(caller: &Caller, Message { name, id, reveal }: Message) -> Result<Value> {
+    let message = caller.store()?.message_status(&name, &id.0).await?;
+    let is_shown = reveal || !is_secret(name.as_bytes(), &message.value);
+    let mut document = describe(&name, &id.0, &message);
+    document["value"] = json!(is_shown.then(|| BASE64_STANDARD.encode(&message.value)));
+    Ok(document)
 }
 
 #[derive(Deserialize)]

@@ -3,7 +3,9 @@
 use std::collections::BTreeSet;
 
 use folkmoot_client::CATALOG_PREFIX;
-use folkmoot_client::recipes::registry::{self, Health, HealthCounts, Instance};
+use folkmoot_client::recipes::registry::{
+    self, Health, HealthCounts, HostMaintenance, Instance, MaintenanceRequest,
+};
 use folkmoot_oncall::problems::Services;
 use folkmoot_oncall::{Scope, Subject};
 use serde::{Deserialize, Serialize};
@@ -11,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::short;
 use crate::caller::Caller;
 use crate::error::Result;
-use crate::key::Range;
+use crate::key::{Key, Range};
 use crate::large_registry::ROOT;
 use crate::scan::{Content, Readable, Scan};
 
@@ -261,13 +263,14 @@ pub async fn instances(caller: &Caller, Instances { namespace, service }: Instan
     let store = caller.store()?;
     let all_keys = Readable(None);
     let ranges = all_keys.within(format!("services/{namespace}/{service}/").as_bytes());
-    // Returns whether the scan continues. After `false`, the list is marked as partial.
-    let add = |rows: &mut Vec<String>, instance: Instance| {
-        let Ok(text) = serde_json::to_string(&instance) else { return false };
-        rows.push(text);
-        true
-    };
-    collect(Scan::new(&store, ranges, Content::KeysAndValues), INSTANCES_BYTES_MAX, add).await
+    collect(Scan::new(&store, ranges, Content::KeysAndValues), INSTANCES_BYTES_MAX, add_as_text).await
+}
+
+/// Returns whether the scan continues. After `false`, the list is marked as partial.
+fn add_as_text(rows: &mut Vec<String>, instance: Instance) -> bool {
+    let Ok(text) = serde_json::to_string(&instance) else { return false };
+    rows.push(text);
+    true
 }
 
 #[derive(Deserialize)]
@@ -278,8 +281,55 @@ pub struct Drain {
     undo: bool,
 }
 
-/// Marks an instance as draining or, with `undo`, as up.
-pub async fn drain(caller: &Caller, Drain { namespace, service, id, undo }: Drain) -> Result<()> {
+/// Drains an instance or, with `undo`, ends its drain. Returns the instance afterwards, which may be out for another
+/// reason.
+pub async fn drain(
+    caller: &Caller,
+    Drain { namespace, service, id, undo }: Drain,
+) -> Result<Option<Instance>> {
     let health = if undo { Health::Up } else { Health::Draining };
-    Ok(caller.store()?.registry(namespace).set_health(&service, &id, health).await?)
+    let store = caller.store()?;
+    store.registry(&namespace).set_health(&service, &id, health).await?;
+    Ok(store.get(format!("{ROOT}{namespace}/{service}/{id}")).await?.first().and_then(registry::read))
+}
+
+#[derive(Deserialize)]
+pub struct OnHost {
+    namespace: String,
+    host: String,
+    #[serde(default)]
+    readable: Readable,
+}
+
+/// Returns the instances that a host's agent has registered, each as a text. Their keys end with the host's name.
+pub async fn on_host(caller: &Caller, OnHost { namespace, host, readable }: OnHost) -> Result<Rows<String>> {
+    let store = caller.store()?;
+    let suffix = format!("@{host}").to_ascii_lowercase();
+    let mut scan =
+        Scan::new(&store, readable.within(format!("{ROOT}{namespace}/").as_bytes()), Content::Keys);
+
+    let mut ranges = Vec::new();
+    while let Some(page) = scan.next().await?
+        && ranges.len() <= ROWS_MAX
+    {
+        let own = page.iter().filter(|kv| kv.key.to_ascii_lowercase().ends_with(suffix.as_bytes()));
+        ranges.extend(own.map(|kv| Range { start: Key::of(&kv.key), end: Some(Key::after(&kv.key)) }));
+    }
+    collect(Scan::new(&store, ranges, Content::KeysAndValues), INSTANCES_BYTES_MAX, add_as_text).await
+}
+
+#[derive(Deserialize)]
+pub struct Maintenance {
+    namespace: String,
+    host: String,
+    #[serde(flatten)]
+    request: MaintenanceRequest,
+}
+
+/// Begins or ends the maintenance of a host, and waits for its agent.
+pub async fn maintenance(
+    caller: &Caller,
+    Maintenance { namespace, host, request }: Maintenance,
+) -> Result<()> {
+    Ok(HostMaintenance::of(&caller.store()?, &namespace, &host).request(&request).await?)
 }

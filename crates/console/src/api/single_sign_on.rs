@@ -111,7 +111,7 @@ pub async fn finish(
 async fn log_in(caller: &Caller, issuer: &str, token: &IdToken) -> Result<Option<Login>> {
     let credentials = Credentials { user: issuer.into(), password: token.password.clone() };
     let login = access::log_in(&caller.anonymous(), credentials).await?;
-    Ok(login.map(|login| Login { has_issuer: true, ..login }))
+    Ok(login)
 }
 
 /// Returns the time at which to renew a new token. The second half of its lifetime covers an outage of the issuer.
@@ -206,9 +206,9 @@ async fn revoke(caller: &Caller, grant: Option<Grant>) -> Result<()> {
     client.provider.revoke(&client.issuer, token).await.map(drop).map_err(refusal_or_outage)
 }
 
-/// Ends the caller's logins in the store, if they come from an issuer.
+/// Ends the caller's login in the store, if the store can do that.
 async fn end_in_store(caller: &Caller) -> Result<()> {
-    if !caller.identity.login.as_ref().is_some_and(|login| login.has_issuer) {
+    if caller.identity.login.is_none() {
         return Ok(());
     }
 
@@ -216,6 +216,8 @@ async fn end_in_store(caller: &Caller) -> Result<()> {
     match caller.store()?.logins().log_out().await {
         // The login has ended already.
         Err(error) if error.kind() == ErrorKind::AuthFailed => Ok(()),
+        // etcd has no logout, and nothing ends a signed token.
+        Err(error) if error.kind() == ErrorKind::FailedPrecondition => Ok(()),
         result => Ok(result?),
     }
 }

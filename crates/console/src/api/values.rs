@@ -1,6 +1,6 @@
 //! Turns the items of a configuration into single values. It parses them, so it runs only in a worker.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 
 use folkmoot_client::recipes::config::{Lookup, Secrets};
 use serde::Serialize;
@@ -22,6 +22,8 @@ struct Row {
     /// Selects that document; `None` if the item has only one.
     profile: Option<String>,
     is_staged: bool,
+    /// Whether the rollout removes it.
+    is_removed: bool,
     /// Whether the row shows a single value exactly, so that a text field can edit it.
     is_editable: bool,
 }
@@ -34,6 +36,9 @@ pub struct Table {
     /// Item, document, name and text of each row. A rollout adds only the values that it changes.
     #[serde(skip)]
     listed: HashSet<(String, usize, String, String)>,
+    /// Item, document and name of each value in the items that a rollout changes.
+    #[serde(skip)]
+    staged: HashSet<(String, usize, String)>,
 }
 
 impl Table {
@@ -94,11 +99,23 @@ impl Table {
             let is_editable = is_editable(value, &text);
             let name = short(name.as_bytes());
             let item = short(path.as_bytes());
-            self.push(Row { name, text, item, document, profile: profile.clone(), is_staged, is_editable });
+            let profile = profile.clone();
+            self.push(Row { name, text, item, document, profile, is_staged, is_removed: false, is_editable });
+        }
+    }
+
+    /// Marks the values of the `changed` items that the rollout no longer has.
+    pub fn mark_removals(&mut self, changed: &BTreeSet<String>) {
+        for row in self.values.iter_mut().filter(|row| changed.contains(&row.item) && !self.is_partial) {
+            row.is_removed = !self.staged.contains(&(row.item.clone(), row.document, row.name.clone()));
+            row.is_editable &= !row.is_removed;
         }
     }
 
     fn push(&mut self, row: Row) {
+        if row.is_staged {
+            self.staged.insert((row.item.clone(), row.document, row.name.clone()));
+        }
         if self.values.len() >= VALUES_MAX {
             self.is_partial = true;
             return;
