@@ -69,11 +69,11 @@ test('an item that is not UTF-8 is read-only, and secrets can be hidden during a
   expect(JSON.stringify(values)).toMatch(/^(?!.*hunter).*db\.spare/)
 
   await stage.open('configuration?namespace=shop&item=motd.txt')
+  await ui.button('Show secrets').click()
   await expect(ui.main).toContainText('isn’t valid UTF-8')
   await expect(ui.editor).toHaveAttribute('aria-readonly', 'true')
 
   await page.getByRole('link', { name: 'db.yaml' }).click()
-  await ui.button('Show secrets').click()
   await expect(ui.editor).toContainText('hunter1')
   await ui.type('pin: hunter2')
   await ui.button('Hide secrets').click()
