@@ -20,6 +20,7 @@ SECRET = "secret-sample"
 SCHEMA = {"properties": {"db": {"properties": {"password": {"writeOnly": True}}}}}
 TOKEN_DAYS = 3650
 TTL_SECONDS = 86_400
+OPEN_PROBLEM = ".folkmoot/recipes/services/default/lost/.open.service-lost"
 READER_FLAGS = ["--prefix=S_", "--cache-dir=cache", "--age-key-file=shop.key"]
 PACKED = ["data", "backups", "snapshot.db", "replayed.db", "cache", "agent", "shop.key", "expected.json"]
 
@@ -76,7 +77,7 @@ def store_configuration(member: Member) -> None:
 
 
 def store_recipes(member: Member) -> None:
-    """Leaves an instance, a lock, a paused job, a new one and a message behind, and the cache of an agent."""
+    """Leaves an instance, a lock, a paused job, a new one, a message and a problem behind, and an agent's cache."""
     site = member.site
     client = [site.folkmoot, "--endpoints", member.endpoint]
     log = site.folder / "recipes.log"
@@ -86,11 +87,13 @@ def store_recipes(member: Member) -> None:
     job = site.spawn(*client, "every", "jobs/report", "--time-zone=Asia/Tokyo", "* * * * * *", "true", log=log)
     site.spawn(*client, "every", ttl, "jobs/new", "440000h", "true", log=log)
     member.run("queue", "enqueue", "queues/mail", "welcome")
+    member.run("registry", "expect", "lost", "--min=1")
     site.spawn(*client, *agent_command(site.address()), log=log)
 
     until(lambda: member.run("get", "locks/import/", "--prefix"))
     until(lambda: "succeeded" in member.run("job", "list", "-w=json"))
     until(lambda: member.run("get", "jobs/new/created"))
+    until(lambda: member.run("get", OPEN_PROBLEM))
     member.run("job", "pause", "jobs/report")
     job.terminate()
     job.wait()

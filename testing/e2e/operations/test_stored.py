@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 import stored_sample
 from harness import FOLKMOOT, Site, until
-from stored_sample import ROOT_PASSWORD, SECRET, TOKEN_DAYS, agent_command, read_once
+from stored_sample import OPEN_PROBLEM, ROOT_PASSWORD, SECRET, TOKEN_DAYS, agent_command, read_once
 
 SAMPLES = sorted(Path(__file__).with_name("stored").iterdir(), key=lambda path: int(re.search(r"\d+", path.name)[0]))
 UNBOUND = SAMPLES[0]
@@ -88,6 +88,16 @@ def test_a_data_directory_opens_after_a_kill_and_its_recipes_go_on(site, sample)
     site.spawn(FOLKMOOT, "--endpoints", member.endpoint, *job, log=site.folder / "job.log")
     first_tick = until(lambda: (site.folder / "ticks").read_text().strip())
     assert datetime.fromisoformat(first_tick).timestamp() == last_ms / 1000 + 1
+
+
+@pytest.mark.parametrize("sample", SAMPLES[5:], ids=lambda path: path.name)
+def test_an_open_problem_keeps_its_start(site, sample):
+    unpack(sample, site)
+    member = opened(site)
+    note = json.loads(member.run("get", OPEN_PROBLEM, "--print-value-only"))
+    member.run("compact", json.loads(member.run("put", "plain/later", "", "-w=json"))["header"]["revision"])
+    [problem] = json.loads(member.run("problems", "default/lost", "-w=json", fails=True))
+    assert problem["since_ms"] == note["since_ms"]
 
 
 @pytest.mark.parametrize("sample", SAMPLES, ids=lambda path: path.name)
