@@ -488,7 +488,7 @@ def test_an_operator_begins_and_ends_the_maintenance_of_a_host_through_the_store
     assert "_node_maintenance" not in checks(stage, "n1")
 
 
-def test_a_drain_outlasts_the_expiry_of_its_agent(stage):
+def test_r_20_a_drain_outlasts_the_expiry_of_its_agent(stage):
     stage.start_agent()
     stage.register(Name="web", Port=80)
     stage.cli("registry", "drain", "web", "web@n1")

@@ -163,8 +163,8 @@ class Prometheus:
 
     def fired(self, selector=""):
         """Returns the labels of the alerts that have ever fired."""
-        [group] = self._get("rules")["groups"]
-        assert [rule for rule in group["rules"] if rule["health"] != "ok"] == []
+        groups = self._get("rules")["groups"]
+        assert [rule for group in groups for rule in group["rules"] if rule["health"] != "ok"] == []
         return [series["metric"] for series in self.query(f'ALERTS{{alertstate="firing",{selector}}}{_WHOLE_TEST}')]
 
     def is_firing(self, selector):

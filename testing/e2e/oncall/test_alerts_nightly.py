@@ -274,3 +274,22 @@ def test_ten_incidents_page_once_and_keep_their_cause_and_start_through_a_rollin
     assert not other_alerts
     assert not other_problems
     assert empty_panels(prometheus) == []
+
+
+def test_a_stale_agent_pages_and_a_failed_scrape_is_no_lost_quorum(site):
+    production = Production(site).start()
+    production.start_agent("api")
+    prometheus = Prometheus(production)
+
+    # Prometheus reads its certificate for each new connection.
+    for suffix in "pem", "key":
+        shutil.copy(site.folder / f"{production.members[0].name}-peer.{suffix}", site.folder / f"prometheus.{suffix}")
+    production.operator.run("user", "delete", "agent")
+    production.restart_members()
+
+    alerts = ["FolkmootNoMemberScraped", "FolkmootAgentStale"]
+    for alert in alerts:
+        selector = f'alertname="{alert}"'
+        until(lambda selector=selector: prometheus.is_firing(selector) or time.sleep(POLL_SECONDS), PAGE_SECONDS_MAX)
+    for alert in "FolkmootNoQuorum", "FolkmootMemberDown":
+        assert not prometheus.is_firing(f'alertname="{alert}"')
