@@ -33,6 +33,7 @@
   import Services from './pages/Services.svelte'
   import Timeline from './pages/Timeline.svelte'
   import Confirmation from './parts/Confirmation.svelte'
+  import Loaded from './parts/Loaded.svelte'
   import Login from './parts/Login.svelte'
   import Problem from './parts/Problem.svelte'
   import Search from './parts/Search.svelte'
@@ -135,7 +136,7 @@
       {#if !app.needsLogin}<Problem error={app.loginFailure ?? renewal.failure} />{/if}
       <current.Page />
     {:else if !app.needsLogin}
-      <Problem error={session.error} />
+      <Loaded from={session}>{#snippet children()}{/snippet}</Loaded>
     {/if}
   </main>
 </div>

@@ -216,3 +216,17 @@ test('a refused removal is no lost quorum, and a lost quorum makes no user root'
   await expect(ui.row('m1')).toBeVisible()
   await expect(ui.main.getByRole('button', { name: /Add member|Remove/ })).toHaveCount(0)
 })
+
+test('the edit of a key is hidden with its secret', async ({ stage, ui }) => {
+  await stage.members()
+  await stage.put('app/env', 'DB_PASS=hunter1')
+  await stage.open('keys?key=app/env')
+  await ui.button('Show secret').click()
+  await ui.button('Edit').click()
+  await ui.type('DB_PASS=hunter2')
+  await ui.button('Hide secret').click()
+  await expect(ui.main).toContainText('Your edit is kept')
+  await expect(ui.editor).toHaveCount(0)
+  await ui.button('Show secret').click()
+  await expect(ui.editor).toHaveText('DB_PASS=hunter2')
+})

@@ -64,7 +64,9 @@ export function watchFreshness() {
         const limited = AbortSignal.any([signal, AbortSignal.timeout(PING_TIMEOUT_MS)])
         const failure = await call('cluster/ping', {}, limited).catch(Failure.of)
         if (signal.aborted) return
-        if (failure && OUTAGES.includes(failure.code)) app.stale = { sinceMs, reason: failure.message }
+        // Either the console's server or the store behind it can be the one that hangs.
+        if (limited.aborted) app.stale = { sinceMs, reason: `no response from the cluster through ${location.host}` }
+        else if (failure && OUTAGES.includes(failure.code)) app.stale = { sinceMs, reason: failure.message }
         else if (app.stale) {
           app.stale = undefined
           app.recoveries++

@@ -31,6 +31,8 @@
   const value = $derived(current?.value ?? null)
   const language = $derived(languageOf(viewsOf(key, fromBase64(value ?? ''))[0]))
   const draft = $derived(drafts.keys.get(key))
+  /** An edit of a stored value begins with its text, secrets included. */
+  const isDraftHidden = $derived(!!draft?.basedOn && !reveal && newest.data?.is_hidden !== false)
   const namespace = $derived(key.match(/^config\/([^/]+)\/(items\/|values\/|releases\/|head|schema$)/)?.[1])
 
   const versions = $derived(history.data?.versions ?? [])
@@ -117,7 +119,9 @@
           : 'This key exists already.'}
       />
     </span>
-    <button class="small" onclick={() => review({ ...draft, basedOn: revision })}>Compare and overwrite</button>
+    <button class="small" disabled={isDraftHidden} onclick={() => review({ ...draft, basedOn: revision })}>
+      Compare and overwrite
+    </button>
   </div>
 {/if}
 <Problem error={(draft && error) ?? (until ? newest.error : undefined)} />
@@ -132,7 +136,11 @@
       </button>{/if}
     {#if draft}
       <button class="small" onclick={() => drafts.keys.delete(key)}>Discard</button>
-      <button class="small primary" disabled={!newest.data || draft.basedOn !== revision} onclick={() => review(draft)}>
+      <button
+        class="small primary"
+        disabled={!newest.data || isDraftHidden || draft.basedOn !== revision}
+        onclick={() => review(draft)}
+      >
         Review
       </button>
     {:else if newest.data && mayWrite(key)}
@@ -140,7 +148,9 @@
       {#if current}<button class="small bad" onclick={remove}>Delete</button>{/if}
     {/if}
   </header>
-  {#if draft}
+  {#if isDraftHidden}
+    {#if newest.data}<p class="pad muted">Your edit is kept, and hidden with its secret.</p>{/if}
+  {:else if draft}
     <Editor
       label="New value"
       hasFocus

@@ -27,17 +27,17 @@ export function drain(namespace: string, service: string, { id, health }: Instan
   confirm({
     title: `${button} ${id}`,
     text: request.undo
-      ? 'The instance receives requests again, if it is healthy.'
+      ? 'The instance receives requests again, if it is healthy and its agent has no maintenance for it.'
       : `The instance stays registered, and receives no new requests.${isLast ? ' No other instance is up.' : ''}`,
     button,
     isDangerous: isLast,
     command: () => command,
     async run() {
       const after = await call('services/drain', request)
-      if (request.undo && after?.health === 'MAINTENANCE')
-        throw new Error(
-          `the instance is not drained, but stays out while it or its host is in maintenance (${after.reason})`,
-        )
+      if (request.undo && after?.health === 'MAINTENANCE') {
+        const host = after.node ? ` End it on the host ${after.node}.` : ''
+        throw new Error(`the instance is not drained now, but stays out because of a maintenance.${host}`)
+      }
     },
     done: `${button}ed`,
   })
