@@ -472,7 +472,9 @@ def test_an_operator_begins_and_ends_the_maintenance_of_a_host_through_the_store
     stage.register(Name="web", Port=80)
     stage.wait_for_node()
 
-    stage.cli("registry", "maintenance", "N1", "--reason=reboot")
+    for reason in "reboot", "new disk":
+        stage.cli("registry", "maintenance", "N1", "--reason", reason)
+        assert reason in stage.cli("registry", "list", "web")
     assert health_for_sdks(stage, "web/web@n1") == "MAINTENANCE"
     stage.cli("registry", "drain", "web", "web@n1")
     assert stage.cli("registry", "drain", "web", "web@n1", "--undo") == "web@n1 is maintenance\n"

@@ -13,6 +13,7 @@ use tokio::sync::broadcast;
 use tokio::time::{sleep, timeout};
 
 use super::LocalServices;
+use super::reports::{SHORT_NOTE_BYTES, shortened};
 use super::table::{Local, Table};
 use crate::catalog::{View, nodes};
 use crate::definition::node::{Meta, NODE_FROM_API, NODE_MAINTENANCE};
@@ -153,7 +154,15 @@ impl LocalServices {
         let this = &self;
         let comply = |MaintenanceRequest { enable, reason }| async move {
             // The store has checked that the operator may write the records of this host.
-            let outcome = this.set_maintenance(NODE_FROM_API, enable, &reason, &|_| Ok(())).await;
+            let edit = |old: Option<&Local>| {
+                let maintenance_reason = shortened(if enable { &reason } else { "" }, SHORT_NOTE_BYTES);
+                Ok(Some(Local {
+                    in_maintenance: enable,
+                    maintenance_reason,
+                    ..super::found(old, NODE_FROM_API)?
+                }))
+            };
+            let outcome = this.change(NODE_FROM_API, &|_| Ok(()), edit).await;
             outcome
                 .inspect_err(|error| tracing::warn!(%error, "cannot change the maintenance of the node"))
                 .is_ok()

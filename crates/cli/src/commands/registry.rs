@@ -276,7 +276,7 @@ impl RegistryArgs {
             RegistryCommand::Maintenance { host, reason, undo } => {
                 let maintenance = HostMaintenance::of(&context.store().await?, &namespace, &host);
                 maintenance.request(&MaintenanceRequest { enable: !undo, reason }).await?;
-                let line = format!("Host {host} is {}in maintenance", if undo { "no longer " } else { "" });
+                let line = format!("Host {host} is {}in maintenance", if undo { "not " } else { "" });
                 context
                     .printer
                     .print(|| plain::lines([line]), || value!({ "host": host, "in_maintenance": !undo }))
@@ -451,6 +451,13 @@ async fn set_health(
         if wanted == Health::Up {
             let instances = registry.resolve(service).await?;
             health = instances.iter().find(|instance| instance.id == *id).map(|instance| instance.health);
+        }
+
+        if wanted == Health::Up && health == Some(Health::Maintenance) {
+            note(
+                "the instance stays out, because its agent has it in maintenance; for a whole host, run \
+                  folkmoot registry maintenance HOST --undo",
+            );
         }
 
         let word = match health {

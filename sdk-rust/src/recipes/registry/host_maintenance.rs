@@ -51,7 +51,7 @@ impl HostMaintenance {
     /// `NotFound` if the host has no agent; `FailedPrecondition` if that doesn't respond.
     pub async fn request(&self, request: &MaintenanceRequest) -> Result<()> {
         if self.client.get(format!("{}agent", self.folder)).await?.first().is_none() {
-            let text = "no agent runs on this host, check its name and its namespace";
+            let text = "no agent runs on this host; start it, or check the host's name and namespace";
             return Err(Error::new(ErrorKind::NotFound, format!("{text} prefix={:?}", self.folder)));
         }
 
@@ -75,8 +75,8 @@ impl HostMaintenance {
             Some(event) if event.kv.version == 0 => Ok(()),
             Some(_) => Err(Error::new(ErrorKind::Conflict, "another request for this host came in between")),
             None => {
-                let text = "the host's agent hasn't confirmed the request, read its log; it needs a current version, \
-                            and the permission --register for its hosts";
+                let text = "the host's agent hasn't confirmed the request; it may hang, be cut off, be too old, or lack \
+                            the permission --register for its hosts, so read its log";
                 Err(Error::new(ErrorKind::FailedPrecondition, text))
             }
         }
