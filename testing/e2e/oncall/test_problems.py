@@ -191,7 +191,7 @@ def test_a_user_sees_only_the_problems_of_the_keys_that_it_may_read(site, is_old
     assert store.kinds("--user=root:secret") == foreign | {("damaged-record", "mail")}
 
 
-def test_a_lost_service_outlasts_a_restart_and_a_declared_one_also_a_compaction(member, store):
+def test_a_lost_service_outlasts_a_restart_and_a_compaction(member, store):
     store.run("problems", "threshold", "service-lost", f"{THRESHOLD_SECONDS}s")
     store.run("registry", "expect", "declared", "--min", 1)
     for name in "declared", "undeclared":
@@ -205,9 +205,10 @@ def test_a_lost_service_outlasts_a_restart_and_a_declared_one_also_a_compaction(
     member.start()
     assert store.problems() == before
 
+    # The notes follow the list within a few seconds.
+    until(lambda: store.run("get", ".folkmoot/recipes/services/", "--prefix").count("The last instance is gone") == 2)
     store.run("compact", member.put("unrelated", "key"), "--physical")
-    until(lambda: store.kinds() >= lasting)
-    assert store.problems("mail") == [problem for problem in before if problem["subject"]["name"] == "mail"]
+    assert store.problems() == before
 
 
 def test_an_oversized_subject_and_a_low_limit_of_operations_hide_no_other_subject(site):

@@ -154,7 +154,7 @@ impl ProblemArgs {
             (Err(error), ProblemCommand::List { .. }) => {
                 let problems =
                     or_unchecked("Cannot log in, which needs a majority of the members", Err(error))?;
-                return print_list(context, problems, None, false);
+                return print_list(context, problems, None, false, false);
             }
             (store, _) => store?.namespace(&self.key_prefix),
         };
@@ -168,7 +168,8 @@ impl ProblemArgs {
                 };
                 let applications = Box::pin(scan_in_rounds(context, &store, subject.as_deref()));
                 let problems = with_cluster(&store, deadline, query_members, applications).await?;
-                print_list(context, problems, subject.as_deref(), all)
+                let is_limited = problems.is_empty() && Scope::of(&store).await? != Scope::all();
+                print_list(context, problems, subject.as_deref(), all, is_limited)
             }
             ProblemCommand::Dismiss(selection) => {
                 let problems = scan_in_rounds(context, &store, Some(&selection.subject)).await?;
@@ -265,6 +266,7 @@ fn print_list(
     mut problems: Vec<Problem>,
     selector: Option<&str>,
     all: bool,
+    is_limited: bool,
 ) -> Result<()> {
     // The part that could not be checked may contain the selected subject.
     problems.retain(|problem| {
@@ -278,6 +280,7 @@ fn print_list(
     } else if problems.is_empty() {
         note(&match selector {
             Some(text) => format!("no problems of {text:?}"),
+            None if is_limited => "no problems among the applications that this user may read".to_owned(),
             None => "no problems".to_owned(),
         });
     }

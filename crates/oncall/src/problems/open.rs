@@ -13,6 +13,7 @@ use super::horizon::can_lose_start;
 use super::services::REPLACED_AFTER;
 use super::{Problem, ProblemKind, Round, has_lasted, is_remembered};
 use crate::notes::service_of;
+use crate::problem::one_short_line;
 use crate::subject::Subject;
 
 /// A problem is noted this long before it's due, which is more than the pause between two rounds of the Raft leader.
@@ -81,6 +82,11 @@ impl OpenProblems {
                 && !round.has_history_of(note.revision)
                 && note.seen >= problem.revision
             {
+                // Without the history, a declared subject is only known to be absent.
+                if problem.revision == 0 && is_absence(problem.kind) && note.instance.is_some() {
+                    problem.cause = one_short_line(&note.cause);
+                    problem.instance = note.instance.as_deref().map(one_short_line);
+                }
                 problem.revision = note.revision;
                 problem.since_ms = Some(note.since_ms);
             }
