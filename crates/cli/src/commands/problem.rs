@@ -168,7 +168,10 @@ impl ProblemArgs {
                 };
                 let applications = Box::pin(scan_in_rounds(context, &store, subject.as_deref()));
                 let problems = with_cluster(&store, deadline, query_members, applications).await?;
-                let is_limited = problems.is_empty() && Scope::of(&store).await? != Scope::all();
+                // After an outage, the list says so, and the store would not respond.
+                let is_checked = problems.iter().all(|problem| problem.kind != ProblemKind::Unchecked);
+                let is_limited =
+                    is_checked && Scope::of(&store).await.is_ok_and(|scope| scope != Scope::all());
                 print_list(context, problems, subject.as_deref(), all, is_limited)
             }
             ProblemCommand::Dismiss(selection) => {
@@ -278,11 +281,9 @@ fn print_list(
     if hidden > 0 {
         note(&format!("dismissed problems are hidden, --all shows them count={hidden}"));
     } else if problems.is_empty() {
-        note(&match selector {
-            Some(text) => format!("no problems of {text:?}"),
-            None if is_limited => "no problems among the applications that this user may read".to_owned(),
-            None => "no problems".to_owned(),
-        });
+        let subjects = selector.map(|text| format!(" of {text:?}")).unwrap_or_default();
+        let limit = if is_limited { ", among the applications that this user may read" } else { "" };
+        note(&format!("no problems{subjects}{limit}"));
     }
 
     let row = |problem: &Problem| {
