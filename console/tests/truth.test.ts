@@ -183,6 +183,10 @@ test('the list of keys keeps its pages while others write', async ({ stage, page
   await expect(key('a')).toBeVisible()
   await expect(key('k1599')).toHaveCount(1)
   await expect(key('k1699')).toBeVisible()
+
+  await key('k1650').click()
+  await page.reload()
+  await expect(key('k1650')).toBeInViewport()
 })
 
 test('a key whose name looks like a lease makes up no lock', async ({ stage }) => {

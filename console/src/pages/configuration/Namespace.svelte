@@ -33,7 +33,7 @@
       button: capital(action),
       command: () => sh`folkmoot config ${action} ${namespace}`,
       run: () => call('config/conclude', { namespace, seen: state, message: '', action }),
-      done: 'Rollout ended',
+      done: action === 'promote' ? 'Promoted' : 'Aborted',
     })
 
   /** Returns the release that a retry would clear: that of the rollout, or the newest one for all readers. */

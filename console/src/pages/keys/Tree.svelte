@@ -6,6 +6,7 @@
   import { SvelteSet } from 'svelte/reactivity'
   import type { Key } from '../../lib/api'
   import { app, link } from '../../lib/app.svelte'
+  import { keyBytes } from '../../lib/format'
   import { Live, type Trigger } from '../../lib/live.svelte'
   import Problem from '../../parts/Problem.svelte'
   import Tree from './Tree.svelte'
@@ -27,6 +28,11 @@
   $effect.pre(() => {
     if (list.data) data = list.data
   })
+  /** The entry that leads to the key in the address. If it's beyond this page, a further page begins there. */
+  // svelte-ignore state_referenced_locally (a later selection must not move the list)
+  const linked = selected.startsWith(prefix)
+    ? selected.slice(0, selected.indexOf('/', prefix.length) + 1 || undefined)
+    : ''
   const only = $derived(data?.children.length === 1 ? data.children[0] : undefined)
 
   $effect(() => {
@@ -47,7 +53,13 @@
           </button>
           {#if open.has(key)}<div><Tree prefix={key} {selected} {trigger} /></div>{/if}
         {:else}
-          <a class="entry" href={link('keys', { key })} title={name} aria-current={key === selected}>
+          <a
+            class="entry"
+            href={link('keys', { key })}
+            title={name}
+            aria-current={key === selected}
+            {@attach (entry) => void (key === linked && entry.scrollIntoView({ block: 'nearest' }))}
+          >
             <File /><span class="clip">{name || '(the folder itself)'}</span>
           </a>
         {/if}
@@ -57,12 +69,12 @@
     {/each}
   </ul>
   {#if data.next !== null}
-    {#if showsMore}<Tree {prefix} from={data.next} {selected} {trigger} />{:else}<button
-        class="quiet"
-        onclick={() => (showsMore = true)}
-      >
-        Show more
-      </button>{/if}
+    {#if showsMore}
+      <Tree {prefix} from={data.next} {selected} {trigger} />
+    {:else}
+      <button class="quiet" onclick={() => (showsMore = true)}>Show more</button>
+      {#if keyBytes(linked) >= keyBytes(data.next)}<Tree {prefix} from={linked} {selected} {trigger} />{/if}
+    {/if}
   {/if}
 {/if}
 
