@@ -17,9 +17,9 @@ for (const store of ['Folkmoot', 'etcd']) {
     await stage.open('overview')
     await expect(ui.tile('Members up')).toContainText('3 of 3')
 
-    members[0]!.kill('SIGSTOP')
+    members[0]?.kill('SIGSTOP')
     await expect(ui.tile('Members up')).toContainText('2 of 3')
-    members[1]!.kill('SIGSTOP')
+    members[1]?.kill('SIGSTOP')
     await expect(ui.main).toContainText('may be out of date since')
     await expect(ui.main).not.toContainText('healthy')
 
@@ -33,10 +33,10 @@ test('a page is no longer healthy once its own member hangs', async ({ stage, ui
   const [member] = await stage.members()
   await stage.open('overview')
   await expect(ui.main).toContainText('healthy')
-  member!.kill('SIGSTOP')
+  member?.kill('SIGSTOP')
   await expect(ui.main).toContainText('may be out of date since')
   await expect(ui.main).not.toContainText(/healthy|1 of 1/)
-  member!.kill('SIGCONT')
+  member?.kill('SIGCONT')
   await expect(ui.main).toContainText('healthy')
 })
 
@@ -204,7 +204,7 @@ test('a refused removal is no lost quorum, and a lost quorum makes no user root'
   await stage.users('read team/ --prefix')
   await stage.open('cluster')
   await ui.logIn('root')
-  members[2]!.kill('SIGKILL')
+  members[2]?.kill('SIGKILL')
   await expect(ui.row('m3')).toContainText('Down')
   await ui.button('Remove', 'm2').click()
   await ui.dialog.getByLabel('Type m2').fill('m2')
@@ -214,7 +214,7 @@ test('a refused removal is no lost quorum, and a lost quorum makes no user root'
 
   await ui.button('Log out').click()
   await ui.logIn('kim')
-  members[1]!.kill('SIGKILL')
+  members[1]?.kill('SIGKILL')
   await expect(ui.main).toContainText('out of date')
   await page.reload()
   await expect(ui.row('m1')).toBeVisible()

@@ -16,7 +16,7 @@
   <header>
     <h2 class="mono">{id}</h2>
     {#if reveal || message.data?.value === null}
-      <button class="small" onclick={() => (reveal = !reveal)}>{reveal ? 'Hide' : 'Show'} secret</button>
+      <button type="button" class="small" onclick={() => (reveal = !reveal)}>{reveal ? 'Hide' : 'Show'} secret</button>
     {/if}
     <a href={here({ message: null })}>Close</a>
   </header>

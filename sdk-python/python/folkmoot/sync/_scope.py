@@ -177,7 +177,7 @@ def until_done(claims: native.Claims, kind: type[E], work: Callable[[E], T]) -> 
 def wait_for_stops(stops: object) -> None:
     """Stop the recipes that other threads run, and wait for them. Python interrupts only the main thread."""
     loops = {ended: loop for ended, loop in _loops.copy().items() if loop.stops is stops}
-    drains = []
+    drains: list[tuple[native.Pending[None], _Loop]] = []
     for loop in loops.values():
         with suppress(FolkmootError):
             drains.append((loop.claims.drain(), loop))
