@@ -46,7 +46,7 @@ fn a_crash_is_listed_until_it_is_dismissed_and_again_when_it_recurs() {
     assert_eq!(listed(&server, "problems --all"), ["service-lost api"]);
     output(&server, "problems restore api service-lost");
     assert_eq!(listed(&server, "problems api"), ["service-lost api"]);
-    assert!(failure(&server.run(["problems", "dismiss", "web"]), 1).contains("no such problem"));
+    assert!(failure(&server.run(["problems", "dismiss", "web"]), 1).contains("no such subject"));
 
     output(&server, "problems dismiss api");
     crash(&server, "api");
@@ -161,7 +161,8 @@ fn a_declared_service_is_listed_without_a_history() {
         assert_eq!(listed(&server, "problems"), ["service-lost api", "damaged-record web"], "{kind:?}");
 
         output(&server, "registry expect api --min 0");
-        assert_eq!(listed(&server, "problems api"), [""; 0]);
+        assert_eq!(listed(&server, "problems"), ["damaged-record web"], "{kind:?}");
+        assert!(failure(&server.run(["problems", "api"]), 1).contains("no such subject"));
     }
 }
 
