@@ -17,6 +17,9 @@ use crate::error::{Error, Result};
 use crate::kv::KeyValue;
 use crate::recipes::keys::check_new_name;
 
+/// The attribute of an instance that is degraded only because of where it runs, and not by a check of its own.
+const LAST_RESORT_ATTRIBUTE: &str = "folkmoot-last-resort";
+
 /// Health of an instance.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "UPPERCASE")]
@@ -213,6 +216,23 @@ impl Instance {
     #[doc(hidden)]
     pub fn takes_calls(&self) -> bool {
         matches!(self.health, Health::Up | Health::Degraded) && self.weight > 0
+    }
+
+    /// Degrades an instance that is up, so that every protocol serves it only if its service has nothing better.
+    #[doc(hidden)]
+    pub fn make_last_resort(&mut self, reason: &str) {
+        if self.health == Health::Up {
+            // Any time would differ between the leaders of a link, and so cause writes.
+            let unknown_start = 0;
+            self.set_report(Health::Degraded.because(reason), unknown_start);
+            self.attrs.insert(LAST_RESORT_ATTRIBUTE.to_owned(), "true".to_owned());
+        }
+    }
+
+    /// Returns whether the instance was up until [`Self::make_last_resort`].
+    #[doc(hidden)]
+    pub fn is_last_resort(&self) -> bool {
+        self.health == Health::Degraded && self.attrs.contains_key(LAST_RESORT_ATTRIBUTE)
     }
 
     /// Returns the health with its reason.
