@@ -37,6 +37,9 @@ pub struct IssuerSettings {
     pub audience: Option<String>,
     /// The client through which people log in, and so the claim `aud` of their tokens.
     pub client_id: Option<String>,
+    /// Further audiences that this client's ID tokens may have, even if no claim `azp` says who requested them.
+    #[serde(default)]
+    pub trusted_audiences: BTreeSet<String>,
     /// The secret of this client, for a provider that requires one. Anyone can read it through the `Issuers` call.
     pub public_client_secret: Option<String>,
     /// Further parameters of this client's authorization URL.
@@ -107,7 +110,12 @@ impl IssuerSettings {
         let fields = serde_json::json!([
             name, url, audience, client_id, scopes, userinfo, user_claim, max_users, rules
         ]);
-        Sha256::digest(fields.to_string()).into()
+        let mut hash = Sha256::new_with_prefix(fields.to_string());
+        // Without this field, the hash equals that of an earlier release, so a rolling upgrade shows no difference.
+        if !self.trusted_audiences.is_empty() {
+            hash.update(serde_json::json!(self.trusted_audiences).to_string());
+        }
+        hash.finalize().into()
     }
 
     fn check(&self) -> Result<(), String> {
@@ -128,6 +136,9 @@ impl IssuerSettings {
         }
         if self.userinfo && self.client_id.is_none() {
             return Err("userinfo applies only to people, set client-id too".into());
+        }
+        if !self.trusted_audiences.is_empty() && self.client_id.is_none() {
+            return Err("trusted-audiences applies only to people, set client-id too".into());
         }
         if !self.scopes.iter().any(|scope| scope == OPENID_SCOPE) {
             return Err(format!("scopes must include {OPENID_SCOPE}"));
