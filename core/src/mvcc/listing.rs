@@ -147,7 +147,7 @@ impl Listing {
                 create_revision: live.create_revision,
                 mod_revision: live.mod_main,
                 version: live.version,
-                lease: if self.keys_only { None } else { live.lease() },
+                lease: live.lease(),
             };
             visit(record, [live.key().len(), value_bytes]);
         };
@@ -229,15 +229,9 @@ impl Piece<'_> {
             })?,
         };
         self.bytes_left = self.bytes_left.saturating_sub(live.key().len() + value.len());
-        self.kvs.push(record(live, value, self.keys_only));
+        self.kvs.push(range::key_value(live.clone(), value));
         Ok(if self.bytes_left == 0 { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
     }
-}
-
-fn record(live: &Live, value: Bytes, keys_only: bool) -> KeyValue {
-    // etcd answers `keys_only` from its index, which contains no leases.
-    let lease = if keys_only { None } else { live.lease() };
-    KeyValue { lease, ..range::key_value(live.clone(), value) }
 }
 
 /// Returns the part of the range that comes after `key`.

@@ -293,14 +293,8 @@ pub(super) fn fill_arranged(
     let Selected { records, revision, count, more } = selected;
     let mut kvs = Vec::with_capacity(records.len());
     for live in records {
-        kvs.push(if request.keys_only {
-            // etcd answers `keys_only` from its index, which contains no leases, unless it needs the values.
-            let lease = live.lease().filter(|_| sorts_by_value(request));
-            KeyValue { lease, ..key_value(live, Bytes::new()) }
-        } else {
-            let value = value(engine, &live)?;
-            key_value(live, value)
-        });
+        let value = if request.keys_only { Bytes::new() } else { value(engine, &live)? };
+        kvs.push(key_value(live, value));
     }
     let count = i64::try_from(count).unwrap_or(i64::MAX);
     Ok(RangeResponse { revision, kvs, more, count })

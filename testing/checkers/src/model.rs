@@ -226,7 +226,6 @@ fn range_reply(request: &RangeRequest, kvs: &[&KeyValue]) -> RangeReply {
         let mut kv = (*kv).clone();
         if request.keys_only {
             kv.value = Bytes::new();
-            kv.lease = 0;
         }
         kv
     };

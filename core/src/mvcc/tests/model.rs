@@ -98,9 +98,6 @@ impl Model {
         if request.keys_only {
             for kv in &mut kvs {
                 kv.value = Bytes::new();
-                if request.sort_target != 4 {
-                    kv.lease = None;
-                }
             }
         }
         response.kvs = kvs;

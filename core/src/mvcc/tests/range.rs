@@ -134,11 +134,11 @@ fn without_a_sort_order_the_limit_applies_before_sorting() {
 }
 
 #[test]
-fn keys_only_drops_the_lease_too_unless_sorted_by_value() {
+fn keys_only_drops_the_value_and_keeps_the_lease() {
     let fixture = fixture();
     let request = RangeRequest { keys_only: true, ..range("c", "") };
     let kv = fixture.read(&request).unwrap().kvs.remove(0);
-    assert_eq!((kv.value.len(), kv.lease, kv.mod_revision, kv.version), (0, None, 4, 1));
+    assert_eq!((kv.value.len(), kv.lease, kv.mod_revision, kv.version), (0, LeaseId::from_wire(1), 4, 1));
     let kv =
         fixture.read(&RangeRequest { sort_target: sort_target::VALUE, ..request }).unwrap().kvs.remove(0);
     assert_eq!((kv.value.len(), kv.lease), (0, LeaseId::from_wire(1)));

@@ -34,7 +34,6 @@ impl Keys {
         if request.keys_only {
             for kv in &mut kvs {
                 kv.value = Bytes::new();
-                kv.lease = 0;
             }
         }
         RangeReply { kvs, count, more }

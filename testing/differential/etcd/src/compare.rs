@@ -220,6 +220,18 @@ mod tests {
     }
 
     #[test]
+    fn the_lease_of_a_keys_only_read_is_compared_with_versions_that_return_it() {
+        let request = Request::Range(pb::RangeRequest { keys_only: true, ..Default::default() });
+        let with = |lease| range(vec![KeyValue { lease, ..kv("a", 1) }], false);
+        let agrees = |reference, theirs, ours| {
+            let context = Context { reference, ..Context::default() };
+            matches!(compare_replies(&request, &context, &with(theirs), &with(ours)), Verdict::Same(_))
+        };
+        assert!(agrees([3, 7, 4], 0, 7) && agrees([3, 4, 23], 7, 7));
+        assert!(!agrees([3, 4, 23], 7, 0) && !agrees([3, 6, 0], 7, 8));
+    }
+
+    #[test]
     fn ids_may_differ_but_not_be_missing() {
         let with = |cluster_id, revision| {
             let header = Some(pb::ResponseHeader { cluster_id, revision, ..Default::default() });

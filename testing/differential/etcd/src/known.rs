@@ -1,5 +1,6 @@
 //! Known differences between etcd and Folkmoot that the comparison tolerates. Some apply to every etcd version. Others
-//! apply only to the older versions that distributions package, because Folkmoot follows the newest etcd.
+//! apply only to some versions: where those differ, Folkmoot gives the answer that breaks no program, which is usually
+//! the newest. docs/reference/compatibility.md has the rule.
 //!
 //! Each entry is as narrow as possible. It applies only to the affected etcd versions and requests, and only if the two
 //! answers differ. It then changes only the affected fields. The report counts every use.
@@ -78,9 +79,12 @@ pub const TABLE: &[KnownDifference] = &[
     },
     KnownDifference {
         name: "keys-only-lease",
-        reason: "newer etcd serves keys_only from its index, which does not contain the lease (except when it sorts by value)",
-        until: [3, 7, 0],
-        normalize: |request, _, left, right| {
+        reason: "since 3.7, etcd omits the lease with keys_only unless it sorts by value (etcd#22209); Folkmoot returns it, as older versions do",
+        until: EVER,
+        normalize: |request, context, left, right| {
+            if context.reference < [3, 7, 0] {
+                return;
+            }
             for reply in [left, right] {
                 compare::each_range(request, reply, &mut |range, response| {
                     let by_value = range.sort_target == 4;
