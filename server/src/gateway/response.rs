@@ -69,8 +69,15 @@ fn first_error(status: &Status, method: Method) -> Response<ResponseBody> {
     response
 }
 
+/// Returns the last line of a stream that has failed. It also has the fields of etcd up to 3.5, on which Patroni and
+/// lua-resty-etcd depend.
 fn error_line(status: &Status) -> Bytes {
-    format!("{{\"error\":{}}}\n", error_text(status)).into()
+    let code = status.code() as i32;
+    let message = serde_json::Value::from(status.message());
+    let http = http_status(status.code());
+    let (http_code, reason) = (http.as_u16(), http.canonical_reason().unwrap_or_default());
+    let older = format!(r#""grpc_code":{code},"http_code":{http_code},"http_status":"{reason}""#);
+    format!("{{\"error\":{{\"code\":{code},\"message\":{message},{older}}}}}\n").into()
 }
 
 /// Returns the HTTP response for an error.
@@ -86,13 +93,14 @@ pub fn error(status: &Status) -> Response<ResponseBody> {
     response
 }
 
+/// Returns the body of a call that has failed. `error` repeats the message for clients of etcd up to 3.5.
 fn error_text(status: &Status) -> String {
     let code = status.code() as i32;
-    let message = status.message();
+    let message = serde_json::Value::from(status.message());
     // Omit an empty message, as proto3 JSON does for any default value.
-    match message.is_empty() {
+    match status.message().is_empty() {
         true => format!("{{\"code\":{code}}}"),
-        false => format!("{{\"code\":{code},\"message\":{}}}", serde_json::Value::from(message)),
+        false => format!(r#"{{"error":{message},"code":{code},"message":{message}}}"#),
     }
 }
 

@@ -84,7 +84,8 @@ async fn messages_of_a_stream_become_lines_and_an_error_the_last_line() {
     let message = |id| frame_message(&pb::LeaseKeepAliveResponse { header: None, id, ttl: 5 });
     let wire = [message(7), message(8)].concat();
     let lines = "{\"result\":{\"ID\":\"7\",\"TTL\":\"5\"}}\n{\"result\":{\"ID\":\"8\",\"TTL\":\"5\"}}\n";
-    let ended = "{\"error\":{\"code\":14,\"message\":\"etcdserver: no leader\"}}\n";
+    let older = r#""grpc_code":14,"http_code":503,"http_status":"Service Unavailable""#;
+    let ended = format!("{{\"error\":{{\"code\":14,\"message\":\"etcdserver: no leader\",{older}}}}}\n");
     for frame_bytes in [1, 7, 100] {
         let frames: Vec<_> = wire.chunks(frame_bytes).map(|data| Ok(Bytes::copy_from_slice(data))).collect();
         let error = Err(Status::unavailable("etcdserver: no leader"));
@@ -129,8 +130,10 @@ async fn each_message_of_a_stream_is_one_chunk_within_the_memory_limits() {
 #[tokio::test]
 async fn an_error_before_the_first_message_decides_the_http_status() {
     let error = Status::unauthenticated("etcdserver: invalid auth token");
-    let text = "{\"code\":16,\"message\":\"etcdserver: invalid auth token\"}";
-    for (path, text) in [("kv/range", text.to_owned()), ("watch", format!("{{\"error\":{text}}}\n"))] {
+    let fields = r#""code":16,"message":"etcdserver: invalid auth token""#;
+    let older = r#""grpc_code":16,"http_code":401,"http_status":"Unauthorized""#;
+    let of_call = format!(r#"{{"error":"etcdserver: invalid auth token",{fields}}}"#);
+    for (path, text) in [("kv/range", of_call), ("watch", format!("{{\"error\":{{{fields},{older}}}}}\n"))] {
         let in_body = ResponseBody::Messages(Box::pin(tokio_stream::iter([Err(error.clone())])));
         let in_headers = error.clone().into_http::<tonic::body::Body>().map(|_| ResponseBody::End);
         for response in [Response::new(in_body), in_headers] {

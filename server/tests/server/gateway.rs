@@ -1,4 +1,5 @@
-//! Tests the JSON gateway with a plain HTTP client. The expected responses were recorded from etcd 3.7.4.
+//! Tests the JSON gateway with a plain HTTP client. The expected responses were recorded from etcd 3.7.4. Errors
+//! also have the fields of etcd 3.5.
 
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -134,13 +135,14 @@ async fn an_error_at_the_start_of_a_stream_is_a_line_of_the_stream() {
     let expired =
         call(&server, "POST", "/v3/lease/keepalive", &[("authorization", "old.1")], r#"{"ID":1}"#).await;
     assert_eq!(expired.status(), 401);
-    assert_eq!(
-        text(expired).await,
-        "{\"error\":{\"code\":16,\"message\":\"etcdserver: invalid auth token\"}}\n"
-    );
-    let anonymous = json!({ "error": { "code": 3, "message": "etcdserver: user name is empty" } });
+    let line = text(expired).await;
+    assert!(line.starts_with(r#"{"error":{"code":16,"message":"etcdserver: invalid auth token","#), "{line}");
+    let anonymous = json!({ "error": {
+        "code": 3, "message": "etcdserver: user name is empty",
+        "grpc_code": 3, "http_code": 400, "http_status": "Bad Request",
+    } });
     assert_eq!(post(&server, "/v3/maintenance/snapshot", "{}").await, (400, anonymous));
-    let broken = json!({ "code": 3, "message": "unexpected EOF" });
+    let broken = json!({ "error": "unexpected EOF", "code": 3, "message": "unexpected EOF" });
     assert_eq!(post(&server, "/v3/maintenance/snapshot", "{").await, (400, broken));
 }
 
@@ -170,7 +172,7 @@ async fn keys_are_written_and_read_through_the_gateway() {
 #[tokio::test]
 async fn errors_have_etcds_status_and_text() {
     let server = TestServer::start();
-    let error = |code: i32, message: &str| json!({ "code": code, "message": message });
+    let error = |code: i32, message: &str| json!({ "error": message, "code": code, "message": message });
     for (path, body, status, wanted) in [
         ("/v3/kv/put", "", 400, error(3, "etcdserver: key is not provided")),
         ("/v3/kv/put", "hello", 400, error(3, "invalid character 'h' looking for beginning of value")),
@@ -252,7 +254,7 @@ async fn a_stream_ends_with_an_error_at_its_deadline() {
     let watch = call(&server, "POST", "/v3/watch", &[("grpc-timeout", "3S")], body).await;
     let text = text(watch).await;
     let last = text.lines().last().unwrap();
-    assert_eq!(last, r#"{"error":{"code":4,"message":"context deadline exceeded"}}"#);
+    assert!(last.starts_with(r#"{"error":{"code":4,"message":"context deadline exceeded","#), "{last}");
 }
 
 #[tokio::test]

@@ -208,14 +208,23 @@ fn item<A: Message + Default>(
     }
 }
 
-/// Parses a JSON error, and checks that the HTTP status matches its gRPC code.
+/// Parses a JSON error, and checks that the HTTP status matches its gRPC code. Folkmoot adds the fields of etcd up to
+/// 3.5, which must say the same.
 fn failure(value: &Value, status: Option<StatusCode>) -> Failure {
     let code = value.get("code").and_then(Value::as_i64).and_then(|code| i32::try_from(code).ok());
     let message = value.get("message").map_or(Some(""), Value::as_str);
-    let known = |name: &String| name == "code" || name == "message";
+    let http = code.map(http_status).unwrap_or_default();
+    let known = |(name, field): (&String, &Value)| match name.as_str() {
+        "code" | "message" => true,
+        "error" => field.as_str() == message,
+        "grpc_code" => Some(field) == value.get("code"),
+        "http_code" => *field == http.as_u16(),
+        "http_status" => *field == http.canonical_reason().unwrap_or_default(),
+        _ => false,
+    };
     match (code, message, value.as_object()) {
         (Some(code), Some(message), Some(fields))
-            if fields.keys().all(known) && status.is_none_or(|status| status == http_status(code)) =>
+            if fields.iter().all(known) && status.is_none_or(|status| status == http) =>
         {
             Failure { code: Some(Code::from_i32(code)), message: message.to_owned() }
         }
@@ -279,5 +288,19 @@ mod tests {
         assert_eq!(failure(&error, Some(StatusCode::OK)).code, None);
         assert_eq!(failure(&json!({"code": 5, "details": []}), None).code, None);
         assert_eq!(failure(&json!("text"), None).code, None);
+    }
+
+    #[test]
+    fn the_older_fields_of_an_error_must_agree_with_the_newer() {
+        let error = json!({
+            "code": 5, "message": "gone",
+            "error": "gone", "grpc_code": 5, "http_code": 404, "http_status": "Not Found",
+        });
+        assert_eq!(failure(&error, None).code, Some(Code::NotFound));
+        for name in ["error", "grpc_code", "http_code", "http_status"] {
+            let mut wrong = error.clone();
+            wrong[name] = json!(0);
+            assert_eq!(failure(&wrong, None).code, None, "{name}");
+        }
     }
 }
