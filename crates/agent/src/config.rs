@@ -98,7 +98,7 @@ pub struct Config {
     /// A change of the file applies after about two seconds, without a signal.
     #[arg(long, help_heading = "HTTP", value_name = "FILE")]
     pub(crate) http_token_file: Option<PathBuf>,
-    /// Host name that requests without tokens may use, beside addresses and localhost; may be repeated
+    /// Name that requests without tokens may use, beside addresses and names without a dot; may be repeated
     #[arg(long, help_heading = "HTTP", value_name = "NAME")]
     pub(crate) http_host: Vec<String>,
     /// Listen beyond loopback without TLS or without tokens

@@ -72,7 +72,7 @@ impl Console {
         // After DNS rebinding, a foreign page has the same origin as its requests. Only the name shows the difference.
         let authority = web::authority(&request).parse::<Authority>();
         let host = authority.as_ref().map_or("", Authority::host).trim_matches(['[', ']']);
-        if !is_allowed_host(host, names) {
+        if !folkmoot_tls::host::is_own(host, names) {
             let text = format!("host name is not allowed, add it to --host-whitelist; host={host:?}");
             return Err(Error::new(ErrorKind::PermissionDenied, text));
         }
@@ -86,10 +86,4 @@ impl Console {
         let request = Request::from_parts(head, body.to_bytes());
         Ok(self.clone().respond(request, Some(address), None).await)
     }
-}
-
-fn is_allowed_host(host: &str, names: &[String]) -> bool {
-    host.parse::<IpAddr>().is_ok()
-        || host.eq_ignore_ascii_case("localhost")
-        || names.iter().any(|name| name.eq_ignore_ascii_case(host))
 }

@@ -19,6 +19,7 @@ mod clients;
 mod connector;
 mod error;
 mod files;
+pub mod host;
 mod https;
 pub mod listen;
 mod options;

@@ -3,9 +3,9 @@
 //! CORS headers only hide a response from a page. A form, a `text/plain` POST and a WebSocket need no permission to be
 //! sent. [`AccessRules::refuse`] therefore checks each request of every listener before it is routed.
 
-use std::net::IpAddr;
 use std::time::Duration;
 
+use folkmoot_tls::host::{is_local, is_own, without_port};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
 
 use super::routes::gateway_path;
@@ -109,9 +109,7 @@ impl AccessRules {
 
         // As in etcd, the list does not restrict Prometheus, which may scrape this machine under any name.
         let has_default_rule = self.hosts.is_empty() || security.metrics_only;
-        // A name without a dot cannot be registered in the public DNS.
-        let is_local_name = || !host.contains('.') || self.is_own_name(host);
-        has_default_rule && (!security.loopback || is_local_name())
+        has_default_rule && (!security.loopback || is_local(host, &self.own_names))
     }
 
     /// Returns whether the request comes from no web page, from a page of this member, or from an origin in `--cors`.
@@ -137,15 +135,8 @@ impl AccessRules {
         // TLS is no proof either: the user may have accepted a warning about the certificate.
         let is_own_page = page_authority
             .is_some_and(|page_authority| page_authority.eq_ignore_ascii_case(authority))
-            && self.is_own_name(without_port(authority));
+            && is_own(without_port(authority), &self.own_names);
         is_own_page || allows(&self.origins, origin)
-    }
-
-    /// Returns whether no foreign DNS server decides the address of `host`.
-    fn is_own_name(&self, host: &str) -> bool {
-        host.parse::<IpAddr>().is_ok()
-            || host.rsplit('.').next().is_some_and(|top| top.eq_ignore_ascii_case("localhost"))
-            || self.own_names.iter().any(|name| name.eq_ignore_ascii_case(host))
     }
 
     /// Checks a plain HTTP request that [`Self::refuse`] has let through. `certificate_login` is whether the client
@@ -213,17 +204,6 @@ fn text_of<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
 fn authority<B>(request: &Request<B>) -> &str {
     let of_uri = request.uri().authority().map(|authority| authority.as_str());
     of_uri.or_else(|| text_of(request.headers(), "host")).unwrap_or("")
-}
-
-/// Returns the host of `host:port` or `[ipv6]:port`. An IPv6 address without brackets stays whole.
-fn without_port(authority: &str) -> &str {
-    if let Some((ipv6, _)) = authority.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
-        return ipv6;
-    }
-    match authority.split_once(':') {
-        Some((host, port)) if !port.contains(':') => host,
-        _ => authority,
-    }
 }
 
 fn unrecognized(host: &str) -> String {

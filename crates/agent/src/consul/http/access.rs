@@ -1,11 +1,10 @@
 //! Decides what a request may do.
 
-use std::net::IpAddr;
 use std::sync::Arc;
 
+use folkmoot_tls::host;
 use http::HeaderMap;
-use http::header::{AUTHORIZATION, HOST};
-use http::uri::Authority;
+use http::header::{AUTHORIZATION, HOST, ORIGIN};
 
 use super::scopes::Scopes;
 use super::token_file::TokenFile;
@@ -23,7 +22,7 @@ pub struct Access {
 
 impl Access {
     pub fn new(config: &Config) -> Result<Self> {
-        let hosts = config.http_host.iter().cloned().chain(["localhost".into()]).collect();
+        let hosts = config.http_host.clone();
         let token_file = config.http_token_file.as_deref().map(TokenFile::open).transpose()?;
         Ok(Self { token_file, hosts })
     }
@@ -32,9 +31,7 @@ impl Access {
     /// only the `Host` header.
     pub fn scopes(&self, headers: &HeaderMap, query_token: Option<&str>) -> Result<Arc<Scopes>> {
         let Some(token_file) = &self.token_file else {
-            // A web page can point its own name at this host.
-            let is_own_host = header(headers, HOST.as_str()).is_some_and(|host| self.is_own_host(host));
-            if headers.contains_key(HOST) && !is_own_host {
+            if !self.accepts_host(headers) {
                 return Err(Error::forbidden(
                     "unknown Host header, use an address or add the name to --http-host",
                 ));
@@ -64,11 +61,15 @@ impl Access {
         Ok(())
     }
 
-    /// Returns whether a `Host` header has an IP address, `localhost`, or a name from `--http-host`.
-    fn is_own_host(&self, host: &str) -> bool {
-        let Ok(authority) = host.parse::<Authority>() else { return false };
-        let name = authority.host().trim_matches(['[', ']']);
-        name.parse::<IpAddr>().is_ok() || self.hosts.iter().any(|known| known.eq_ignore_ascii_case(name))
+    /// Returns whether the request may use its `Host`. As on a member, a web page needs one of the agent's own names.
+    fn accepts_host(&self, headers: &HeaderMap) -> bool {
+        let Some(authority) = headers.get(HOST) else { return true };
+        let Ok(name) = authority.to_str().map(host::without_port) else { return false };
+        if headers.contains_key(ORIGIN) {
+            host::is_own(name, &self.hosts)
+        } else {
+            host::is_local(name, &self.hosts)
+        }
     }
 }
 
