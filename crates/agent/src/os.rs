@@ -1,5 +1,7 @@
 //! Interfaces of the operating system.
 
+pub mod udp;
+
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, ToSocketAddrs as _, UdpSocket};
 use std::time::Duration;
@@ -26,6 +28,26 @@ fn source_address(target: IpAddr) -> Option<IpAddr> {
 pub fn outward_address() -> Option<IpAddr> {
     let targets = [IpAddr::from([198, 51, 100, 1]), IpAddr::from([0x2001, 0xdb8, 0, 0, 0, 0, 0, 1])];
     targets.into_iter().find_map(source_address)
+}
+
+/// Returns an address at which neighbours reach this host, also on a network that has no default route.
+pub fn network_address() -> Option<IpAddr> {
+    outward_address().or_else(interface_address)
+}
+
+/// Returns the first IPv4 address of an interface that is up, other than loopback.
+#[cfg(target_os = "linux")]
+fn interface_address() -> Option<IpAddr> {
+    use nix::net::if_::InterfaceFlags;
+
+    let up = nix::ifaddrs::getifaddrs().ok()?.filter(|one| one.flags.contains(InterfaceFlags::IFF_UP));
+    let mut addresses = up.filter_map(|one| Some(one.address?.as_sockaddr_in()?.ip()));
+    addresses.find(|ip| !ip.is_loopback() && !ip.is_link_local()).map(IpAddr::from)
+}
+
+#[cfg(not(target_os = "linux"))]
+fn interface_address() -> Option<IpAddr> {
+    None
 }
 
 /// Returns whether this host has the address. A bind alone succeeds for any address with `ip_nonlocal_bind`, and

@@ -14,7 +14,6 @@ use folkmoot_tls::{Acceptor, Stream};
 use ipnet::IpNet;
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::UdpSocket;
 use tokio::task::JoinSet;
 
 use self::zone::Subject;
@@ -24,6 +23,7 @@ use crate::error::Result;
 use crate::limits::{Account, Capacity, FairQueue, LIGHT_BYTES, Tenant, Width};
 use crate::listener::{Listener, bind_error};
 use crate::metrics::{DNS_DROPPED, DNS_QUERIES, DNS_SHED};
+use crate::os::udp::{self, ReturnPath};
 
 const QUERY_BYTES_MAX: usize = 4096;
 /// Limit of the UDP queries that wait for a permit, and of those that wait for a first read.
@@ -33,18 +33,24 @@ const UDP_BUFFER_BYTES: usize = 1 << 20;
 const TCP_IDLE_MAX: Duration = Duration::from_secs(10);
 
 /// Opens TCP and UDP on the same port.
-pub(crate) fn bind(address: SocketAddr, capacity: Capacity) -> Result<(Listener, UdpSocket)> {
+pub(crate) fn bind(address: SocketAddr, capacity: Capacity) -> Result<(Listener, udp::Socket)> {
     let tcp = Listener::bind("--dns-listen", address, capacity)?;
     let udp = folkmoot_tls::listen::bind_udp(tcp.address).and_then(|socket| {
         let _ = socket2::SockRef::from(&socket).set_recv_buffer_size(UDP_BUFFER_BYTES);
-        UdpSocket::from_std(socket)
+        udp::Socket::new(socket)
     });
     let udp = udp.map_err(|error| bind_error("--dns-listen", address, &error))?;
     Ok((tcp, udp))
 }
 
 /// Spawns the tasks that answer queries from loopback and from `networks`.
-pub(crate) fn serve(zone: Zone, networks: &[IpNet], tcp: Listener, udp: UdpSocket, tasks: &mut JoinSet<()>) {
+pub(crate) fn serve(
+    zone: Zone,
+    networks: &[IpNet],
+    tcp: Listener,
+    udp: udp::Socket,
+    tasks: &mut JoinSet<()>,
+) {
     let server = Arc::new(Server {
         zone,
         networks: networks.to_vec(),
@@ -67,7 +73,7 @@ pub(crate) fn serve(zone: Zone, networks: &[IpNet], tcp: Listener, udp: UdpSocke
 struct Server {
     zone: Zone,
     networks: Vec<IpNet>,
-    udp: UdpSocket,
+    udp: udp::Socket,
     /// For answers about large services, which take up to milliseconds.
     queue: FairQueue,
     waiting_for_permit: Arc<Mutex<Waiting>>,
@@ -160,28 +166,28 @@ impl Server {
     async fn serve_udp(self: Arc<Self>) {
         let mut buffer = vec![0; QUERY_BYTES_MAX];
         loop {
-            let Ok((length, source)) = self.udp.recv_from(&mut buffer).await else { continue };
-            let client = source.ip().to_canonical();
+            let Ok((length, path)) = self.udp.receive(&mut buffer).await else { continue };
+            let client = path.client.ip().to_canonical();
             if !self.admits(client) {
                 continue;
             }
 
             DNS_QUERIES.add(1);
-            self.send(self.answer_or_defer(&buffer[..length], source), source).await;
+            self.send(self.answer_or_defer(&buffer[..length], path), path).await;
         }
     }
 
-    async fn send(&self, response: Option<Vec<u8>>, target: SocketAddr) {
+    async fn send(&self, response: Option<Vec<u8>>, path: ReturnPath) {
         if let Some(response) = response {
             // The client repeats a query whose response is lost.
-            let _ = self.udp.send_to(&response, target).await;
+            let _ = self.udp.reply(&response, path).await;
         }
     }
 
     /// Returns the response to a UDP query, or leaves it to a task if it must wait. If its flow has used up its share of
     /// the queue, a query for a large service is dropped, and one for an unread service fails.
-    fn answer_or_defer(self: &Arc<Self>, query: &[u8], source: SocketAddr) -> Option<Vec<u8>> {
-        let client = source.ip().to_canonical();
+    fn answer_or_defer(self: &Arc<Self>, query: &[u8], path: ReturnPath) -> Option<Vec<u8>> {
+        let client = path.client.ip().to_canonical();
         let answer = self.answer(query, client, Transport::Udp);
         let (waiting, flow) = match &answer.delay {
             None => return answer.response,
@@ -210,7 +216,7 @@ impl Server {
         let query = query.to_vec();
         tokio::spawn(async move {
             let response = server.complete(answer, query, client, Transport::Udp).await;
-            server.send(response, source).await;
+            server.send(response, path).await;
 
             let Waiting { count, shares } = &mut *waiting.lock();
             *count -= 1;
