@@ -44,6 +44,7 @@ use self::disk::DataDir;
 pub use self::error::{Error, Result};
 use self::listener::Listener;
 use self::local::LocalServices;
+pub use self::os::network_address;
 
 const DISK_UPKEEP_EVERY: Duration = Duration::from_secs(1);
 

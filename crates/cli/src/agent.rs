@@ -2,6 +2,7 @@
 
 use std::ffi::{OsStr, OsString};
 use std::fmt::Write as _;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::time::Duration;
 
@@ -25,11 +26,20 @@ const THREADS_MAX: usize = 4;
 /// Longest wait for the runtime at the end. The lookup of a host name cannot be cancelled.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 const DEV_KV_PREFIX: &str = "consul/";
-/// The flags with which `dev` starts its member, and the variables that replace each. The user's flags override them.
-const DEV_DEFAULTS: [(&str, [&str; 2]); 2] = [
-    ("--log-format=console", ["ETCD_LOG_FORMAT", "FOLKMOOT_LOG_FORMAT"]),
-    ("--log-level=warn", ["ETCD_LOG_LEVEL", "FOLKMOOT_LOG_LEVEL"]),
+/// The settings with which `dev` starts its member, unless a flag or a variable sets them.
+const DEV_DEFAULTS: [(&str, &str); 2] = [("log-format", "console"), ("log-level", "warn")];
+
+const CLIENT_PORT: u16 = 2379;
+/// The agent's flags that `--trusted-network` stands for, beside those for [`PRIVATE_NETWORKS`].
+const OPEN_LISTENERS: [&str; 5] = [
+    "--dns-listen=0.0.0.0:8600",
+    "--http-listen=0.0.0.0:8500",
+    "--xds-listen=0.0.0.0:8502",
+    "--http-insecure",
+    "--xds-insecure",
 ];
+/// Container networks take their addresses from these. A name server that answered everyone could amplify an attack.
+const PRIVATE_NETWORKS: [&str; 4] = ["10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "fc00::/7"];
 
 /// Serve the registry by DNS, Consul's API and xDS
 ///
@@ -80,8 +90,16 @@ enum AgentLogFormat {
 #[command(after_help = "\
 Examples:
   folkmoot dev                                     ports 2379, 8600, 8500, 8502
-  folkmoot dev --data-dir /tmp/demo --dns-domain consul --xds-listen off")]
-pub struct DevArgs {}
+  folkmoot dev --data-dir /tmp/demo --dns-domain consul --xds-listen off
+  folkmoot dev --trusted-network                   in a Compose file")]
+pub struct DevArgs {
+    /// Serve other containers too, without TLS or tokens
+    ///
+    /// The member and the agent listen on all addresses, so whoever reaches them can read and change everything. DNS
+    /// answers private networks, and health checks may connect to them. Other flags override these defaults.
+    #[arg(long)]
+    trusted_network: bool,
+}
 
 impl From<folkmoot_agent::Error> for Failure {
     fn from(error: folkmoot_agent::Error) -> Self {
@@ -149,18 +167,14 @@ async fn run_until_stopped(mut config: Config, connect: &ConnectOptions) -> Resu
 #[command(name = "folkmoot dev", no_binary_name = true, args_override_self = true)]
 struct DevAgent {
     #[command(flatten)]
+    dev: DevArgs,
+    #[command(flatten)]
     config: Config,
 }
 
 /// Runs `dev`. A flag of both programs goes to the member.
 pub fn dev(words: Vec<OsString>) -> Result<()> {
     let mut member_words = Vec::new();
-    for (flag, variables) in DEV_DEFAULTS {
-        if variables.iter().all(|name| std::env::var_os(name).is_none()) {
-            member_words.push(flag.into());
-        }
-    }
-
     let definition = DevAgent::command();
     let mut agent_words = Vec::new();
     let mut words = words.into_iter();
@@ -175,7 +189,25 @@ pub fn dev(words: Vec<OsString>) -> Result<()> {
         }
     }
 
-    let mut agent: DevAgent = command_line::parse(agent_words).unwrap_or_else(|error| exit_with(&error));
+    let parse = |words| command_line::parse::<DevAgent>(words).unwrap_or_else(|error| exit_with(&error));
+    let mut agent = parse(agent_words.clone());
+    let mut defaults = Vec::from(DEV_DEFAULTS.map(|(setting, value)| (setting, value.to_owned())));
+    if agent.dev.trusted_network {
+        let address = folkmoot_agent::network_address().unwrap_or(Ipv4Addr::LOCALHOST.into());
+        agent = parse(trusted_network_flags().chain(agent_words).collect());
+        agent.config.advertise_address.get_or_insert_with(|| address.to_string());
+
+        // Clients such as Patroni move to the advertised URL, so it must fit the listener and work in their container.
+        if !serve::is_set("listen-client-urls", &member_words) {
+            defaults.push(("listen-client-urls", format!("http://0.0.0.0:{CLIENT_PORT}")));
+            defaults
+                .push(("advertise-client-urls", format!("http://{}", SocketAddr::new(address, CLIENT_PORT))));
+        }
+    }
+
+    defaults.retain(|(setting, _)| !serve::is_set(setting, &member_words));
+    member_words.splice(..0, defaults.iter().map(|(setting, value)| format!("--{setting}={value}").into()));
+
     // Keys that the user has named stay read-only without the flag.
     if agent.config.kv_prefix.is_none() {
         agent.config.kv_prefix = Some(DEV_KV_PREFIX.into());
@@ -183,6 +215,12 @@ pub fn dev(words: Vec<OsString>) -> Result<()> {
     }
     agent.config.check().map_err(|error| Failure::usage(error.to_string()))?;
     serve::run(member_words, Some(Box::new(|url, data_dir| agent.start(url, data_dir))))
+}
+
+fn trusted_network_flags() -> impl Iterator<Item = OsString> {
+    let allow = |network| [format!("--dns-allow={network}"), format!("--check-allow={network}")];
+    let networks = PRIVATE_NETWORKS.into_iter().flat_map(allow);
+    OPEN_LISTENERS.map(String::from).into_iter().chain(networks).map(OsString::from)
 }
 
 /// The role of a word in the command line of `dev`.
@@ -230,22 +268,31 @@ impl DevAgent {
         let client = Client::builder().endpoints([url]).connect_lazy()?;
         let agent = runtime.block_on(async { start(config, client) })?;
 
-        let greeting = greeting(&agent, &domain);
+        let mut greeting = greeting(&agent, &domain);
+        if self.dev.trusted_network {
+            greeting +=
+                "With --trusted-network, whoever reaches these ports can read and change everything.\n";
+        }
         Ok(RunningCompanion { greeting, _guard: Box::new((AgentRuntime(Some(runtime)), agent)) })
     }
 }
 
 /// Returns commands with which a user can try the agent; empty if it serves no HTTP.
 fn greeting(agent: &Agent, domain: &str) -> String {
-    let Some(http) = agent.http else { return String::new() };
+    let Some(http) = agent.http.map(on_this_host) else { return String::new() };
 
     let mut text = format!(
         "Register a service, and find it:\n\n    \
          curl -X PUT {http}/v1/agent/service/register -d '{{\"Name\": \"api\", \"Port\": 8080}}'\n    \
          curl {http}/v1/health/service/api\n"
     );
-    if let Some(dns) = agent.dns {
+    if let Some(dns) = agent.dns.map(on_this_host) {
         let _ = writeln!(text, "    dig @{} -p {} api.service.{domain} SRV", dns.ip(), dns.port());
     }
     text + "\n"
+}
+
+/// Returns an address at which a local client reaches a listener.
+fn on_this_host(listener: SocketAddr) -> SocketAddr {
+    if listener.ip().is_unspecified() { (Ipv4Addr::LOCALHOST, listener.port()).into() } else { listener }
 }

@@ -84,6 +84,10 @@ fn run(words: Vec<OsString>) -> Result<()> {
         Program::Watchdog => child::watchdog::run(),
         Program::Proxy(words) => proxy::run(words),
         Program::Complete(words) => completion::run(Cli::command(), &words),
+        Program::MissingShell => Err(Failure::usage(
+            "Folkmoot's image has no shell: make the container's command what the shell would run, such as \
+             `etcd --name a` or `dev --trusted-network`, and run scripts in another image",
+        )),
         Program::Command(words) => match command_line::parse(words.clone()) {
             Ok(cli) => run_command(cli),
             Err(error) if conventions().has_etcd_exit_codes => etcd_tools::report(&error),

@@ -9,6 +9,9 @@ use crate::command_line::is_help;
 use crate::conventions::Invocation;
 use crate::{completion, serve};
 
+/// The shells that a container's command may name.
+const SHELLS: [&str; 4] = ["sh", "bash", "ash", "dash"];
+
 /// Program that a command line runs.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Program {
@@ -22,6 +25,8 @@ pub enum Program {
     Watchdog,
     /// Completes a line for a shell. Holds the words of that line.
     Complete(Vec<OsString>),
+    /// Stands in for a shell, which the image lacks. Its entry point is this binary, so it receives `sh -c …`.
+    MissingShell,
     /// Runs any other command. The arguments include the program name.
     Command(Vec<OsString>),
 }
@@ -52,9 +57,15 @@ pub fn select(words: Vec<OsString>) -> Program {
             completion::REQUEST => Program::Complete(after_command()),
             "dev" if !words.iter().any(|word| is_help(word)) => Program::Dev(after_command()),
             _ if serve::is_flag(first) => Program::Server(after_program()),
+            _ if is_shell(first) => Program::MissingShell,
             _ => Program::Command(words),
         },
     }
+}
+
+fn is_shell(word: &str) -> bool {
+    let name = word.rsplit_once('/').map_or(word, |(_, name)| name);
+    !word.starts_with('-') && SHELLS.contains(&name)
 }
 
 #[cfg(test)]
@@ -87,6 +98,8 @@ mod tests {
             "folkmoot --help",
             "folkmoot --version",
             "folkmoot get serve",
+            "folkmoot completion bash",
+            "folkmoot --cacert=/etc/sh get k",
             "folkmoot --endpoints a:1 get k",
             "etcdctl put a 1",
             "/opt/etcdutl snapshot status backup.db",

@@ -13,14 +13,19 @@ const MASK: &str = "***";
 /// Commands whose value or password may begin with a hyphen, and then looks like an unknown flag.
 const TAKE_SECRETS: [&str; 4] = ["put", "config set", "user add", "user passwd"];
 
+const LIKE_CONSULS_DEV: &str = "`folkmoot dev --trusted-network` replaces `consul agent -dev -client=0.0.0.0`; \
+    see docs/guides/from-consul.md";
+
 const TOP_LEVEL: &str = "";
 const ANY_COMMAND: &str = "*";
 /// A command, the words that it refuses, and what to do instead. A word stands for its synonyms too.
-const ADVICE: [(&str, &[&str], &str); 26] = [
+const ADVICE: [(&str, &[&str], &str); 28] = [
     (TOP_LEVEL, &["status", "health", "cluster"], "`folkmoot inspect` checks the cluster"),
     (TOP_LEVEL, &["list"], "`folkmoot get PREFIX --prefix --keys-only` lists keys"),
     (TOP_LEVEL, &["unlock"], "stop the holder, or revoke its lease: `folkmoot locks -w json` shows both"),
     (TOP_LEVEL, &["logs"], "a member logs to its standard error; `folkmoot history KEY` lists changes"),
+    (TOP_LEVEL, &["consul"], LIKE_CONSULS_DEV),
+    ("agent", &["-d", "-c", "--dev", "--client"], LIKE_CONSULS_DEV),
     (ANY_COMMAND, &["-o", "--output", "--json"], "-w selects the format, as in `-w json`"),
     ("put", &["--ttl"], "a key expires with its lease: run `folkmoot lease grant 30s`, and pass --lease ID"),
     ("lease", &["delete"], "`folkmoot lease revoke ID` ends a lease, and deletes its keys"),

@@ -31,7 +31,7 @@ pub use line::is_flag;
 
 use container::Start;
 use line::Request;
-use settings::{ResolvedConfig, SETTINGS, SettingValue, check_file, choose};
+use settings::{ResolvedConfig, SETTINGS, Setting, SettingValue, check_file, choose};
 
 const EXAMPLES: &str = "\
 Each flag is also read from the environment: --data-dir from ETCD_DATA_DIR or
@@ -141,6 +141,18 @@ pub fn run(words: Vec<OsString>, companion: Option<Companion>) -> Result<()> {
         }
         logged(format, "server stopped", failure.message())
     })
+}
+
+/// Returns whether the server's arguments or an environment variable set the setting named `flag`.
+pub fn is_set(flag: &str, words: &[OsString]) -> bool {
+    let has_flag = match line::parse(words.to_vec()) {
+        Ok(Request::Serve(flags)) => flags.iter().any(|given| given.setting.flag == flag),
+        _ => false,
+    };
+    // As in etcd, an empty variable counts as unset.
+    let names = env::vars_os().filter(|(_, value)| !value.is_empty()).map(|(name, _)| name);
+    let mut of_variables = names.filter_map(|name| Setting::find_variable(name.to_str()?));
+    has_flag || of_variables.any(|setting| setting.flag == flag)
 }
 
 /// Returns a usage error if the flags are invalid, regardless of the environment and the configuration file.
