@@ -10,10 +10,12 @@ use oauth2::{
 use serde::{Deserialize, Serialize};
 
 use crate::tokens::refresh_token_of;
-use crate::{Error, Provider, Tokens};
+use crate::{Error, IdToken, Provider, Tokens};
 
 /// An [`Attempt`] contains the URL, and must fit into a cookie.
 const REDIRECT_BYTES_MAX: usize = 1024;
+/// Time beyond `max_age`, which a person may spend on the provider's pages after authenticating.
+const CONSENT_SECONDS_MAX: f64 = 5.0 * 60.0;
 /// The parameters that protect a login, and those that could override them.
 const RESERVED_PARAMS: [&str; 11] = [
     "client_id",
@@ -156,6 +158,24 @@ impl Provider {
         let response =
             response.map_err(|error| Error::of_request(error, &[&code, &issuer.public_client_secret]))?;
         let id = self.id_token(&response, issuer, Some(&attempt.nonce))?;
+        check_max_age(issuer, &id)?;
         Ok(Tokens { id, refresh: refresh_token_of(&response) })
+    }
+}
+
+/// Checks that the provider has obeyed the operator's parameter `max_age` (OpenID Connect Core, section 3.1.3.7).
+fn check_max_age(issuer: &Issuer, token: &IdToken) -> Result<(), Error> {
+    let parse = |param: &String| param.strip_prefix("max_age=")?.parse::<u32>().ok();
+    let Some(max_age) = issuer.authorization_params.iter().find_map(parse) else { return Ok(()) };
+
+    match token.authentication_age {
+        Some(age) if age <= f64::from(max_age) + CONSENT_SECONDS_MAX => Ok(()),
+        Some(age) => Err(Error::new(format!(
+            "the authentication is older than max_age allows, log out at the issuer and log in again; \
+             seconds={age:.0} max_age={max_age}"
+        ))),
+        None => Err(Error::new(
+            "ID token lacks the claim auth_time, enable it at the issuer or remove max_age from authorization-params",
+        )),
     }
 }

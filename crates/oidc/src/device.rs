@@ -76,7 +76,11 @@ impl DeviceLogin<'_> {
         let sleep = |interval: Duration| tokio::time::sleep(interval.max(POLL_INTERVAL_MIN));
         let timeout = self.response.expires_in().min(WAIT_MAX);
 
-        let mut request = self.client.exchange_device_access_token(&self.response);
+        // With the default limit of 10 seconds, a failed request would shorten a longer interval.
+        let mut request = self
+            .client
+            .exchange_device_access_token(&self.response)
+            .set_max_backoff_interval(POLL_INTERVAL_MAX);
         if let Some(verifier) = &self.verifier {
             request = request.add_extra_param("code_verifier", verifier.secret().as_str());
         }

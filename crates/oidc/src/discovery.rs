@@ -42,6 +42,8 @@ pub struct Discovery {
     fields: Map<String, Value>,
     requires_tls: bool,
     pub(crate) supports_pkce: bool,
+    /// Whether the provider accepts a client secret in the `Authorization` header, but not in a form.
+    pub(crate) needs_basic_auth: bool,
 }
 
 impl Discovery {
@@ -50,16 +52,24 @@ impl Discovery {
         let mut fields: Map<String, Value> = serde_json::from_slice(document).map_err(|_| {
             Error::new(format!("discovery document is not a JSON object, check the URL issuer={issuer}"))
         })?;
-        let methods = fields.get("code_challenge_methods_supported").and_then(Value::as_array);
-        let supports_pkce = methods.is_some_and(|methods| methods.iter().any(|method| method == "S256"));
-        fields.retain(|_, value| value.is_string());
+        let lists = |field: &str, wanted: &str| {
+            let methods = fields.get(field).and_then(Value::as_array);
+            methods.is_some_and(|methods| methods.iter().any(|method| method == wanted))
+        };
+        let supports_pkce = lists("code_challenge_methods_supported", "S256");
+        let accepts = |method| lists("token_endpoint_auth_methods_supported", method);
+        let needs_basic_auth = accepts("client_secret_basic") && !accepts("client_secret_post");
+        fields.retain(|_, value| value.as_str().is_some_and(|text| !text.is_empty()));
 
         let found = fields.get("issuer").and_then(Value::as_str).unwrap_or_default();
         if found != issuer {
-            let text = format!("discovery document names another issuer expected={issuer:?} found={found:?}");
+            let text = format!(
+                "discovery document names another issuer, check the issuer in --issuers-file; expected={issuer:?} found={found:?}"
+            );
             return Err(Error::new(text));
         }
-        Ok(Self { fields, requires_tls: parse_url(issuer)?.scheme() == "https", supports_pkce })
+        let requires_tls = parse_url(issuer)?.scheme() == "https";
+        Ok(Self { fields, requires_tls, supports_pkce, needs_basic_auth })
     }
 
     pub(crate) fn has(&self, field: &str) -> bool {

@@ -40,9 +40,10 @@ impl Error {
                 Self::refusal(&response.error().to_string(), description.as_deref())
             }
             // The parser's text may quote a token.
-            RequestTokenError::Parse(error, _) => {
-                Self::new(format!("issuer's response is not that of OAuth 2.0 field={}", error.path()))
-            }
+            RequestTokenError::Parse(error, _) => Self::new(format!(
+                "issuer's response has a missing or invalid field, check the issuer's settings; field={}",
+                error.path()
+            )),
             RequestTokenError::Other(text) => Self::new(format!("issuer's response is invalid: {text}")),
         }
     }

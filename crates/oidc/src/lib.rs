@@ -3,11 +3,13 @@
 //! A provider is untrusted. Each response is bounded in size and time, no redirect is followed, and an [`Error`] is safe
 //! to print. This crate verifies no signature: a member does that when it receives the token.
 
+pub mod claims;
 mod code;
 mod device;
 mod discovery;
 mod error;
 mod loopback;
+mod response;
 mod tokens;
 mod transport;
 

@@ -1,6 +1,6 @@
 //! The tokens that end each flow, their renewal and their revocation.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
@@ -13,8 +13,8 @@ use oauth2::{
     StandardRevocableToken, StandardTokenResponse, TokenResponse as _, TokenUrl,
 };
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 
+use crate::claims::{self, Claims};
 use crate::{Error, Provider};
 
 /// The field that OpenID Connect adds to a response of OAuth 2.0.
@@ -67,43 +67,52 @@ pub struct IdToken {
     pub subject: String,
     /// The time from its issue to its end. Unlike either, it does not depend on the local clock.
     pub lifetime: Duration,
+    /// Seconds from the person's last authentication to the token's issue, if the claim `auth_time` tells.
+    pub(crate) authentication_age: Option<f64>,
 }
 
 impl IdToken {
-    /// Parses a token, and checks its issuer, its audience, and the nonce if the request had one.
+    /// Parses a token, and checks its issuer, its audience, and the nonce if the request had one. The member decides
+    /// about further audiences, because only it knows which are trusted.
     pub fn parse(text: &str, issuer: &str, client_id: &str, nonce: Option<&str>) -> Result<Self, Error> {
-        let claims = claims(text).ok_or_else(|| Error::new("ID token is not a signed JWT"))?;
-        let wrong = |claim| Error::new(format!("ID token does not belong to this login claim={claim}"));
-
-        if claims["iss"] != issuer {
-            return Err(wrong("iss"));
-        }
-        let is_for_client = match &claims["aud"] {
-            Value::Array(audiences) => audiences.iter().any(|audience| audience == client_id),
-            audience => audience == client_id,
+        let claims = claims_of(text).ok_or_else(|| {
+            Error::new("ID token is not a signed JWT, make the issuer sign it without encryption")
+        })?;
+        let wrong = |claim: &str, remedy: &str| {
+            Error::new(format!("ID token does not belong to this login, {remedy}; claim={claim}"))
         };
-        if !is_for_client {
-            return Err(wrong("aud"));
+
+        if !claims::is_from(&claims, issuer) {
+            return Err(wrong("iss", "make the issuer use the URL from its discovery document"));
         }
-        if claims.get("azp").is_some_and(|party| party != client_id) {
-            return Err(wrong("azp"));
+        if !claims::is_for(&claims, client_id) {
+            return Err(wrong("aud", "make the issuer list client-id as an audience"));
         }
-        if nonce.is_some_and(|nonce| claims["nonce"] != nonce) {
-            return Err(wrong("nonce"));
+        if claims::requester(&claims).is_some_and(|client| client != client_id) {
+            return Err(wrong("azp", "make the issuer name client-id as the authorized party"));
+        }
+        if nonce.is_some_and(|nonce| claims.get("nonce").is_none_or(|found| found != nonce)) {
+            return Err(wrong("nonce", "log in again, and check that the issuer returns the nonce"));
         }
 
-        let start = claims["iat"].as_f64().ok_or_else(|| wrong("iat"))?;
-        let end = claims["exp"].as_f64().ok_or_else(|| wrong("exp"))?;
-        let lifetime = Duration::try_from_secs_f64(end - start).map_err(|_| wrong("exp"))?;
-        let subject = claims["sub"].as_str().unwrap_or_default().into();
-        Ok(Self { password: text.into(), subject, lifetime })
+        let time = |name: &str| claims.get(name).and_then(claims::seconds);
+        let now = || SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs_f64();
+        let start = time("iat").unwrap_or_else(now);
+        let lifetime = time("exp").and_then(|end| Duration::try_from_secs_f64(end - start).ok());
+        let lifetime = lifetime.ok_or_else(|| {
+            Error::new("ID token has no expiry after its issue, check the issuer's token lifetime; claim=exp")
+        })?;
+
+        let authentication_age = time("auth_time").map(|authenticated| start - authenticated);
+        let subject = claims.get("sub").and_then(|name| name.as_str()).unwrap_or_default().into();
+        Ok(Self { password: text.into(), subject, lifetime, authentication_age })
     }
 }
 
-fn claims(token: &str) -> Option<Value> {
+fn claims_of(token: &str) -> Option<Claims> {
     let (_header, rest) = token.split_once('.')?;
     let (payload, _signature) = rest.split_once('.')?;
-    serde_json::from_slice(&BASE64_URL_SAFE_NO_PAD.decode(payload).ok()?).ok()
+    claims::parse(&BASE64_URL_SAFE_NO_PAD.decode(payload).ok()?)
 }
 
 pub(crate) fn refresh_token_of(response: &TokenResponse) -> Option<String> {
@@ -134,21 +143,28 @@ impl Provider {
         }
 
         // `oauth2` refuses this request for a provider on a loopback address without TLS.
-        let mut form = vec![
-            ("client_id", issuer.client_id.as_str()),
-            ("token", refresh_token),
-            ("token_type_hint", "refresh_token"),
-        ];
-        form.extend(client_secret_of(issuer).map(|secret| ("client_secret", secret)));
-        self.transport.post(discovery.url(FIELD)?, &form).await?;
+        let mut form = vec![("token", refresh_token), ("token_type_hint", "refresh_token")];
+        let mut in_header = None;
+        match client_secret_of(issuer) {
+            Some(secret) if discovery.needs_basic_auth => {
+                in_header = Some((issuer.client_id.as_str(), secret))
+            }
+            Some(secret) => {
+                form.extend([("client_id", issuer.client_id.as_str()), ("client_secret", secret)])
+            }
+            None => form.push(("client_id", issuer.client_id.as_str())),
+        }
+        self.transport.post(discovery.url(FIELD)?, &form, in_header).await?;
         Ok(true)
     }
 
     pub(crate) async fn client(&self, issuer: &Issuer) -> Result<Client, Error> {
-        let url = self.recent_discovery().await?.url("token_endpoint")?;
+        let discovery = self.recent_discovery().await?;
+        let url = discovery.url("token_endpoint")?;
+        let auth_type = if discovery.needs_basic_auth { AuthType::BasicAuth } else { AuthType::RequestBody };
         let client: Client = oauth2::Client::new(ClientId::new(issuer.client_id.clone()))
             .set_token_uri(TokenUrl::from_url(url))
-            .set_auth_type(AuthType::RequestBody);
+            .set_auth_type(auth_type);
         Ok(match client_secret_of(issuer) {
             Some(secret) => client.set_client_secret(ClientSecret::new(secret.into())),
             None => client,
@@ -167,7 +183,13 @@ impl Provider {
 
         let mut token = IdToken::parse(text, &self.issuer, &issuer.client_id, nonce)?;
         if issuer.needs_access_token {
-            token.password = format!("{text} {}", response.access_token().secret());
+            let access_token = response.access_token().secret();
+            if access_token.is_empty() {
+                return Err(Error::new(
+                    "issuer returns no access token, remove userinfo from --issuers-file",
+                ));
+            }
+            token.password = format!("{text} {access_token}");
             token.lifetime = token.lifetime.min(response.expires_in().unwrap_or(Duration::MAX));
         }
         Ok(token)

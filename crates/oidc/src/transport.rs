@@ -12,10 +12,13 @@ use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 use reqwest::redirect;
 
 use crate::Error;
+use crate::response::standardize;
 
 /// Time from the lookup of the name to the last byte of the response.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const RESPONSE_BYTES_MAX: usize = 256 << 10;
+/// Some providers begin their JSON with it, which a parser may ignore (RFC 8259, section 8.1).
+const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 
 #[derive(Debug)]
 pub(crate) struct Transport(reqwest::Client);
@@ -44,38 +47,55 @@ impl Transport {
         if let Some(token) = bearer {
             request = request.bearer_auth(token.trim());
         }
-        Ok(self.send(request.build(), StatusCode::is_success).await?.into_body())
+        self.send(request.build(), body_of_success).await
     }
 
     /// Like [`Self::get`], but returns `None` if the provider rejects the token.
     pub async fn get_if_authorized(&self, url: Url, bearer: &str) -> Result<Option<Vec<u8>>, Error> {
-        let is_decision = |status: &StatusCode| {
-            status.is_success() || matches!(*status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN)
+        let read = |response: HttpResponse| match response.status() {
+            StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => Some(None),
+            _ => body_of_success(response).map(Some),
         };
-        let response = self.send(self.0.get(url).bearer_auth(bearer).build(), is_decision).await?;
-        Ok(response.status().is_success().then(|| response.into_body()))
+        self.send(self.0.get(url).bearer_auth(bearer).build(), read).await
     }
 
-    /// Sends a form, and fails unless the provider accepts it.
-    pub async fn post(&self, url: Url, fields: &[(&str, &str)]) -> Result<(), Error> {
+    /// Sends a form, and fails unless the provider accepts it. `client` has an ID and a secret for the header.
+    pub async fn post(
+        &self,
+        url: Url,
+        fields: &[(&str, &str)],
+        client: Option<(&str, &str)>,
+    ) -> Result<(), Error> {
         let form = form_urlencoded::Serializer::new(String::new()).extend_pairs(fields).finish();
-        let request = self.0.post(url).header(header::CONTENT_TYPE, "application/x-www-form-urlencoded");
-        self.send(request.body(form).build(), StatusCode::is_success).await.map(drop)
+        let mut request = self.0.post(url).header(header::CONTENT_TYPE, "application/x-www-form-urlencoded");
+        if let Some((id, secret)) = client {
+            // RFC 6749, section 2.3.1.
+            let encoded = |text: &str| String::from_iter(form_urlencoded::byte_serialize(text.as_bytes()));
+            request = request.basic_auth(encoded(id), Some(encoded(secret)));
+        }
+        self.send(request.body(form).build(), body_of_success).await.map(drop)
     }
 
-    async fn send(
+    /// Sends a request. `read` returns `None` for a response that it doesn't expect.
+    async fn send<T>(
         &self,
         request: reqwest::Result<reqwest::Request>,
-        is_expected: fn(&StatusCode) -> bool,
-    ) -> Result<HttpResponse, Error> {
+        read: fn(HttpResponse) -> Option<T>,
+    ) -> Result<T, Error> {
         let request = request.map_err(|error| causes(&error))?;
         // Strangers can read the error, and a query may hold a secret.
         let mut url = request.url().clone();
         url.set_query(None);
 
         let reason = match tokio::time::timeout(REQUEST_TIMEOUT, self.receive(request)).await {
-            Ok(Ok(response)) if is_expected(&response.status()) => return Ok(response),
-            Ok(Ok(response)) => format!("unexpected status {}", response.status()),
+            Ok(Ok(response)) => {
+                let status = response.status();
+                match read(response) {
+                    Some(content) => return Ok(content),
+                    None if status.is_success() => "response is not a JSON object".into(),
+                    None => format!("unexpected status {status}"),
+                }
+            }
             Ok(Err(error)) => error.to_string(),
             Err(_) => format!("no complete response within {REQUEST_TIMEOUT:?}"),
         };
@@ -88,11 +108,15 @@ impl Transport {
 
         let mut response = HttpResponse::default();
         *response.status_mut() = incoming.status();
+        *response.headers_mut() = std::mem::take(incoming.headers_mut());
         while let Some(piece) = incoming.chunk().await.map_err(failed)? {
             if response.body().len() + piece.len() > RESPONSE_BYTES_MAX {
                 return Err(Error::new(format!("response exceeds {RESPONSE_BYTES_MAX} bytes")));
             }
             response.body_mut().extend_from_slice(&piece);
+        }
+        if response.body().starts_with(BYTE_ORDER_MARK) {
+            response.body_mut().drain(..BYTE_ORDER_MARK.len());
         }
         Ok(response)
     }
@@ -103,12 +127,12 @@ impl<'a> AsyncHttpClient<'a> for Transport {
     type Future = BoxFuture<'a, Result<HttpResponse, Error>>;
 
     fn call(&'a self, request: HttpRequest) -> Self::Future {
-        // A client error carries the provider's decision. An overloaded provider has made none.
-        let is_decision = |status: &StatusCode| {
-            status.is_success() || (status.is_client_error() && *status != StatusCode::TOO_MANY_REQUESTS)
-        };
-        Box::pin(self.send(request.try_into(), is_decision))
+        Box::pin(self.send(request.try_into(), |response| standardize(&response)))
     }
+}
+
+fn body_of_success(response: HttpResponse) -> Option<Vec<u8>> {
+    response.status().is_success().then(|| response.into_body())
 }
 
 /// Joins the texts of an error and of its sources. The text of reqwest's error alone names no cause.
