@@ -59,7 +59,7 @@ pub fn issuer_token(data: &[u8]) {
     assert_eq!(header["alg"], "EdDSA");
     assert_eq!(claims["iss"], "i");
     assert!(claims["aud"] == "a" || claims["aud"].as_array().unwrap().contains(&json!("a")));
-    assert!(claims["exp"].as_f64().unwrap() > NOW as f64);
+    assert!(folkmoot_oidc::claims::seconds(&claims["exp"]).unwrap() > NOW as f64);
     for name in subject.names {
         assert!(name.starts_with("k8s:s") && name.bytes().all(|byte| byte.is_ascii_graphic()));
         assert!(name.len() <= folkmoot_core::limits::USER_NAME_BYTES_MAX);

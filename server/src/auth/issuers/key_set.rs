@@ -74,6 +74,13 @@ struct WrittenKey {
     y: Option<String>,
 }
 
+/// Returns the algorithm with this name in a token's header or in a key, unless it uses a shared secret.
+pub(super) fn parse_algorithm(name: &str) -> Option<Algorithm> {
+    // RFC 9864 names this algorithm after its curve.
+    let name = if name == "Ed25519" { "EdDSA" } else { name };
+    Algorithm::parse(name).filter(|known| known.of_secret().is_none())
+}
+
 impl KeySet {
     /// Parses a set. Keys of other types or purposes are skipped, as the RFC requires, so the result may be empty.
     ///
@@ -115,17 +122,22 @@ impl KeySet {
         signature: &[u8],
     ) -> Result<KeyId, Refusal> {
         let is_named = |key: &&Key| kid.is_none() || key.kid.as_deref() == kid;
-        let mut candidates = self.keys.iter().filter(is_named).take(CANDIDATES_MAX).peekable();
-        if candidates.peek().is_none() {
+        let mut named = self.keys.iter().filter(is_named).peekable();
+        if named.peek().is_none() {
             let was_skipped = self.skipped.iter().any(|skipped| Some(skipped.as_str()) == kid);
             return Err(if was_skipped { Refusal::UnusableKey } else { Refusal::UnknownKey });
         }
 
-        if let Some(key) = candidates.find(|key| key.verifies(algorithm, message, signature)) {
-            return Ok(key.id);
+        let mut candidates = named.filter(|key| key.fits(algorithm));
+        let signer =
+            candidates.by_ref().take(CANDIDATES_MAX).find(|key| key.verifies(algorithm, message, signature));
+        match signer {
+            Some(key) => Ok(key.id),
+            None if kid.is_some() => Err(Refusal::Signature),
+            None if candidates.next().is_some() => Err(Refusal::AmbiguousKey),
+            // Without a `kid`, a forgery looks like the signature of a new key.
+            None => Err(Refusal::UnknownKey),
         }
-        // Without a `kid`, a forgery looks like the signature of a new key.
-        Err(if kid.is_some() { Refusal::Signature } else { Refusal::UnknownKey })
     }
 }
 
@@ -147,25 +159,30 @@ impl Key {
         }
 
         let algorithm = match &written.alg {
-            Some(name) => Some(Algorithm::parse(name)?),
+            Some(name) => Some(parse_algorithm(name)?),
             None => None,
         };
         let material = written.material()?;
         Some(Self { id: material.id(), kid: written.kid, algorithm, material })
     }
 
+    /// Returns whether this key may verify a signature of this algorithm.
+    fn fits(&self, claimed: Algorithm) -> bool {
+        let has_right_type = match &self.material {
+            Material::Rsa { .. } => rsa_parameters(claimed).is_some(),
+            Material::Curve { algorithm, .. } => *algorithm == claimed,
+        };
+        has_right_type && self.algorithm.is_none_or(|permitted| permitted == claimed)
+    }
+
+    /// Checks a signature of an algorithm that [fits](Self::fits).
     fn verifies(&self, claimed: Algorithm, message: &[u8], signature: &[u8]) -> bool {
-        if self.algorithm.is_some_and(|permitted| permitted != claimed) {
-            return false;
-        }
         match &self.material {
             Material::Rsa { modulus, exponent } => {
                 let key = RsaPublicKeyComponents { n: modulus, e: exponent };
                 rsa_parameters(claimed).is_some_and(|padding| key.verify(padding, message, signature).is_ok())
             }
-            Material::Curve { algorithm, point } => {
-                *algorithm == claimed && algorithm.verifies_with_point(point, message, signature)
-            }
+            Material::Curve { algorithm, point } => algorithm.verifies_with_point(point, message, signature),
         }
     }
 }

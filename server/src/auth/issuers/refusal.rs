@@ -11,12 +11,16 @@ pub enum Refusal {
     TooLarge(usize),
     #[error("the password is not a signed JWT, send the issuer's ID token")]
     Malformed,
+    #[error("the token is encrypted, turn off the encryption of ID tokens at the issuer")]
+    Encrypted,
     #[error("the token's algorithm is not accepted, sign with RSA, ECDSA or EdDSA")]
     Algorithm,
     #[error("the token has another purpose, or an unknown critical extension; send an ID token")]
     Purpose,
     #[error("the token's key is not among the issuer's keys on this member, request a new token")]
     UnknownKey,
+    #[error("the token has no kid, and too many of the issuer's keys fit it; make the issuer send a kid")]
+    AmbiguousKey,
     #[error("the member does not know the token's key, and cannot refresh the issuer's keys: {0}")]
     KeysUnavailable(String),
     #[error(
@@ -31,6 +35,15 @@ pub enum Refusal {
     Issuer(String),
     #[error("the token is for another audience, request one for that in --issuers-file")]
     Audience { details: String },
+    #[error(
+        "the ID token has further audiences, and no claim azp says who requested it; make the issuer send azp, or \
+         add them to trusted-audiences in --issuers-file"
+    )]
+    UntrustedAudience { details: String },
+    #[error(
+        "the token is an access token, but client-id accepts only ID tokens; send one, or set audience in --issuers-file"
+    )]
+    NotIdToken,
     #[error("the token has expired, request a new one")]
     Expired,
     #[error("the token is not valid yet, check the clocks of the issuer and the member")]
@@ -43,7 +56,8 @@ pub enum Refusal {
     )]
     UnverifiedEmail,
     #[error(
-        "the ID token's claim at_hash is missing or belongs to another access token, send the two from one login"
+        "the ID token's claim at_hash is missing or belongs to another access token; send the two from one login, or \
+         remove userinfo from --issuers-file if the issuer sends no at_hash"
     )]
     AccessToken,
     #[error(
@@ -57,10 +71,12 @@ pub enum Refusal {
     UserinfoUnavailable(String),
     #[error("the issuer's userinfo endpoint rejects the access token, log in again")]
     UserinfoDenied,
+    #[error("the issuer's userinfo lacks the ID token's claim sub, check the issuer's settings")]
+    UserinfoSubject,
     #[error(
-        "the issuer's userinfo is not plain JSON with the ID token's claim sub, check the issuer's settings"
+        "the issuer's userinfo is neither JSON nor a JWT that it has signed for this client, make it send plain JSON"
     )]
-    UserinfoInvalid,
+    UserinfoInvalid { details: String },
     #[error(
         "no rule of --issuers-file matches the token of {user}{causes}; the member's log has the details"
     )]
@@ -79,7 +95,10 @@ impl Refusal {
     /// Returns the part of the explanation that only operators may read. A forged token has none.
     pub fn details(&self) -> Option<&str> {
         match self {
-            Self::Audience { details } | Self::NoRule { details, .. } => Some(details),
+            Self::Audience { details }
+            | Self::UntrustedAudience { details }
+            | Self::UserinfoInvalid { details }
+            | Self::NoRule { details, .. } => Some(details),
             Self::NoAccessToken(consequence) => consequence.details(),
             _ => None,
         }

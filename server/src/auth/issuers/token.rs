@@ -8,11 +8,12 @@ use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use folkmoot_oidc::claims;
 use ring::digest::{SHA256, SHA384, SHA512};
 use serde_json::{Value, json};
 
 use super::file::IssuerSettings;
-use super::key_set::{KeyId, KeySet};
+use super::key_set::{KeyId, KeySet, parse_algorithm};
 use super::refusal::{Refusal, excerpt};
 use super::rules::{self, Claims};
 use crate::auth::jwt::Algorithm;
@@ -24,8 +25,8 @@ const TOKEN_BYTES_MAX: usize = 32 << 10;
 const NAME_BYTES_MAX: usize = 255;
 /// Time by which the issuer's clock may be ahead. The end of a token gets no such allowance.
 const CLOCK_SKEW_SECONDS: i64 = 60;
-/// Values of `typ` for ID tokens and access tokens. Issuers sign other things with the same keys, such as logouts.
-const TYPES: [&str; 5] = ["jwt", "jose", "at+jwt", "application/jwt", "application/at+jwt"];
+/// Parts of an encrypted token (RFC 7516, section 9).
+const ENCRYPTED_PARTS: usize = 5;
 /// Characters of the fingerprint in a user's second name.
 const SUFFIX_CHARS: usize = 12;
 
@@ -52,6 +53,8 @@ struct Signed {
     claims: Claims,
     algorithm: Algorithm,
     key: KeyId,
+    /// Whether its header declares it an access token (RFC 9068).
+    is_access_token: bool,
 }
 
 /// Splits a password into the signed token, and the access token that may follow it after a space.
@@ -75,16 +78,16 @@ pub fn verify_token(
         return Err(Refusal::TooLarge(TOKEN_BYTES_MAX));
     }
     let (token, access_token) = split_password(password);
-    let Signed { mut claims, algorithm, key } = check_signature(issuer, keys, token)?;
+    let Signed { mut claims, algorithm, key, is_access_token } = check_signature(issuer, keys, token)?;
     check_issuer(issuer, &claims)?;
-    check_audience(issuer, &claims)?;
+    check_audience(issuer, &claims, is_access_token)?;
     let expires_at = check_times(&claims, now)?;
 
     let mut is_email_dropped = drop_unverified_email(&mut claims);
     if let Some(access_token) = access_token {
         check_access_token(&claims, algorithm, access_token)?;
         if issuer.userinfo {
-            let mut further = parse_userinfo(userinfo.ok_or(Refusal::NeedsUserinfo)?, &claims)?;
+            let mut further = parse_userinfo(issuer, keys, userinfo.ok_or(Refusal::NeedsUserinfo)?, &claims)?;
             // Each source vouches only for its own address. Where both have a claim, the signed one wins.
             is_email_dropped |= drop_unverified_email(&mut further);
             further.extend(claims);
@@ -117,56 +120,81 @@ pub fn verify_token(
 
 /// Checks that one of `keys` has signed a token for logins. Keys and URLs in its header are never used.
 fn check_signature(issuer: &IssuerSettings, keys: &KeySet, token: &str) -> Result<Signed, Refusal> {
+    if token.split('.').count() == ENCRYPTED_PARTS {
+        return Err(Refusal::Encrypted);
+    }
     let (signed, signature) = token.rsplit_once('.').ok_or(Refusal::Malformed)?;
     let (header, claims) = signed.split_once('.').ok_or(Refusal::Malformed)?;
-    let header = decode_object(header)?;
-    let signature = URL_SAFE_NO_PAD.decode(signature).map_err(|_| Refusal::Malformed)?;
+    let header: Claims = serde_json::from_slice(&decode(header)?).map_err(|_| Refusal::Malformed)?;
+    let signature = decode(signature)?;
 
     let field = |name| header.get(name).map(|value| value.as_str().ok_or(Refusal::Malformed)).transpose();
-    let algorithm = field("alg")?.and_then(Algorithm::parse);
-    let algorithm = algorithm.filter(|known| known.of_secret().is_none()).ok_or(Refusal::Algorithm)?;
+    let algorithm = field("alg")?.and_then(parse_algorithm).ok_or(Refusal::Algorithm)?;
     let verdict = keys.verify(algorithm, field("kid")?, signed.as_bytes(), &signature);
     if verdict == Err(Refusal::UnknownKey) {
         // No new key would help a token of another issuer, so its client need not wait for one.
-        check_issuer(issuer, &decode_object(claims)?)?;
+        check_issuer(issuer, &decode_claims(claims)?)?;
     }
     let key = verdict?;
 
-    let claims = decode_object(claims)?;
-    let has_known_type = field("typ")?.is_none_or(|name| TYPES.contains(&name.to_ascii_lowercase().as_str()));
+    let claims = decode_claims(claims)?;
+    let media_type = field("typ")?.unwrap_or("jwt").to_ascii_lowercase();
+    let is_access_token = match media_type.strip_prefix("application/").unwrap_or(&media_type) {
+        "jwt" | "jose" => false,
+        "at+jwt" => true,
+        // Issuers sign other things with the same keys, such as logouts.
+        _ => return Err(Refusal::Purpose),
+    };
     // The claim `events` marks a notification, such as that of a logout (RFC 8417).
-    if !has_known_type || header.contains_key("crit") || claims.contains_key("events") {
+    if header.contains_key("crit") || claims.contains_key("events") {
         return Err(Refusal::Purpose);
     }
-    Ok(Signed { claims, algorithm, key })
+    Ok(Signed { claims, algorithm, key, is_access_token })
 }
 
-fn decode_object(part: &str) -> Result<Claims, Refusal> {
-    let json = URL_SAFE_NO_PAD.decode(part).map_err(|_| Refusal::Malformed)?;
-    serde_json::from_slice(&json).map_err(|_| Refusal::Malformed)
+fn decode(part: &str) -> Result<Vec<u8>, Refusal> {
+    URL_SAFE_NO_PAD.decode(part).map_err(|_| Refusal::Malformed)
+}
+
+fn decode_claims(part: &str) -> Result<Claims, Refusal> {
+    claims::parse(&decode(part)?).ok_or(Refusal::Malformed)
 }
 
 fn check_issuer(issuer: &IssuerSettings, claims: &Claims) -> Result<(), Refusal> {
-    let is_same = claims.get("iss").is_some_and(|url| *url == issuer.url);
-    if is_same { Ok(()) } else { Err(Refusal::Issuer(issuer.url.clone())) }
+    if claims::is_from(claims, &issuer.url) { Ok(()) } else { Err(Refusal::Issuer(issuer.url.clone())) }
 }
 
-fn check_audience(issuer: &IssuerSettings, claims: &Claims) -> Result<(), Refusal> {
-    let audiences = claims.get("aud").map(rules::elements).unwrap_or_default();
-    let is_for = |wanted: &String| audiences.iter().any(|audience| audience == wanted);
-    // The ID token of another client may list ours as a further audience. `azp` then names that client.
-    let is_requested_by = |client: &String| claims.get("azp").is_none_or(|party| party == client);
-
-    let is_for_programs = issuer.audience.as_ref().is_some_and(is_for);
-    let is_for_people =
-        issuer.client_id.as_ref().is_some_and(|client| is_for(client) && is_requested_by(client));
-    if is_for_programs || is_for_people {
+/// A token for `audience` may have any further ones, as those of Kubernetes do (RFC 7519, section 4.1.3). A token for
+/// `client-id` must be an ID token that this client has requested (OpenID Connect Core, section 3.1.3.7).
+fn check_audience(issuer: &IssuerSettings, claims: &Claims, is_access_token: bool) -> Result<(), Refusal> {
+    if issuer.audience.as_ref().is_some_and(|audience| claims::is_for(claims, audience)) {
         return Ok(());
     }
 
-    let expected = json!({ "audience": issuer.audience, "client-id": issuer.client_id });
-    let found = json!({ "aud": claims.get("aud"), "azp": claims.get("azp") });
-    Err(Refusal::Audience { details: format!("expected={expected} found={}", excerpt(&found)) })
+    let details = || {
+        let expected = json!({
+            "audience": issuer.audience, "client-id": issuer.client_id, "trusted-audiences": issuer.trusted_audiences
+        });
+        let found = json!({ "aud": claims.get("aud"), "azp": claims.get("azp") });
+        format!("expected={expected} found={}", excerpt(&found))
+    };
+    let Some(client) = issuer.client_id.as_ref().filter(|client| claims::is_for(claims, client)) else {
+        return Err(Refusal::Audience { details: details() });
+    };
+    if is_access_token {
+        return Err(Refusal::NotIdToken);
+    }
+
+    // The ID token of another client may list ours as a further audience. Only `azp` tells the two apart.
+    let is_trusted = |audience: &Value| {
+        audience.as_str().is_some_and(|name| name == client || issuer.trusted_audiences.contains(name))
+    };
+    match claims::requester(claims) {
+        Some(requester) if requester == client => Ok(()),
+        Some(_) => Err(Refusal::Audience { details: details() }),
+        None if claims::audiences(claims).iter().all(is_trusted) => Ok(()),
+        None => Err(Refusal::UntrustedAudience { details: details() }),
+    }
 }
 
 /// Checks that an access token was issued together with the ID token (OpenID Connect Core, section 3.1.3.8). With the
@@ -184,10 +212,39 @@ fn check_access_token(claims: &Claims, algorithm: Algorithm, access_token: &str)
     if is_same { Ok(()) } else { Err(Refusal::AccessToken) }
 }
 
-fn parse_userinfo(json: &[u8], signed: &Claims) -> Result<Claims, Refusal> {
+/// Returns the claims in the issuer's response, which is JSON or a JWT (OpenID Connect Core, section 5.3.2).
+fn parse_userinfo(
+    issuer: &IssuerSettings,
+    keys: &KeySet,
+    response: &[u8],
+    signed: &Claims,
+) -> Result<Claims, Refusal> {
     let subject = name_in(signed, "sub")?;
-    let claims = serde_json::from_slice::<Claims>(json).ok();
-    claims.filter(|claims| name_in(claims, "sub") == Ok(subject)).ok_or(Refusal::UserinfoInvalid)
+    let claims = match claims::parse(response) {
+        Some(claims) => claims,
+        None => verify_signed_userinfo(issuer, keys, response)
+            .map_err(|cause| Refusal::UserinfoInvalid { details: format!("as a JWT: {cause}") })?,
+    };
+    if name_in(&claims, "sub") == Ok(subject) { Ok(claims) } else { Err(Refusal::UserinfoSubject) }
+}
+
+fn verify_signed_userinfo(
+    issuer: &IssuerSettings,
+    keys: &KeySet,
+    response: &[u8],
+) -> Result<Claims, Refusal> {
+    let token = str::from_utf8(response.trim_ascii()).map_err(|_| Refusal::Malformed)?;
+    let Signed { claims, .. } = check_signature(issuer, keys, token)?;
+
+    // The response came straight from the issuer, so like plain JSON, it may leave these claims out.
+    if claims.contains_key("iss") {
+        check_issuer(issuer, &claims)?;
+    }
+    let is_for_client = issuer.client_id.as_ref().is_some_and(|client| claims::is_for(&claims, client));
+    if claims.contains_key("aud") && !is_for_client {
+        return Err(Refusal::Claim("aud".into()));
+    }
+    Ok(claims)
 }
 
 /// Removes an unverified email, and returns whether there was one. At many providers, people enter any address
@@ -202,7 +259,7 @@ fn drop_unverified_email(claims: &mut Claims) -> bool {
 /// Returns the end of a token that is valid at `now`.
 fn check_times(claims: &Claims, now: i64) -> Result<i64, Refusal> {
     let time = |name: &str| {
-        let seconds = claims.get(name).and_then(Value::as_f64);
+        let seconds = claims.get(name).and_then(claims::seconds);
         seconds.map(|seconds| seconds as i64).ok_or_else(|| Refusal::Claim(name.into()))
     };
 
