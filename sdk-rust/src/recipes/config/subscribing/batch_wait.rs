@@ -28,6 +28,8 @@ pub(super) struct BatchWait {
     /// End of the random delay. A later release does not move it, so frequent releases cannot starve the reader.
     delayed_until: Option<Instant>,
     is_announced: bool,
+    /// Whether the reader is still starting with earlier values, and needs a slot only afterwards.
+    pub is_early: bool,
 }
 
 impl BatchWait {
@@ -40,12 +42,16 @@ impl BatchWait {
             queue: BatchQueue::default(),
             delayed_until: None,
             is_announced: false,
+            is_early: false,
         }
     }
 
     /// Waits until the reader must report again, and returns whether it has a slot. `position` is `None` for a reader
     /// that cannot report. May be dropped and called again.
     pub async fn next(&mut self, position: Option<&Position>) -> bool {
+        if self.is_early {
+            return self.observe(position).await;
+        }
         if let Some(position) = position {
             match self.follow(position).await {
                 Ok(has_slot) => return has_slot,
@@ -72,23 +78,28 @@ impl BatchWait {
 
     /// Shows the first reason for this wait.
     pub fn announce(&mut self, reason: &str) {
-        if !self.is_announced {
+        if !self.is_announced && !self.is_early {
             self.is_announced = true;
             (self.notice)(reason);
         }
     }
 
+    /// Follows the reports before the reader waits, so that it knows which slots are left to new processes by then.
+    /// Never returns.
+    async fn observe(&mut self, position: Option<&Position>) -> bool {
+        // The wait itself reports an error.
+        if let Some(position) = position
+            && self.open(position).await.is_ok()
+        {
+            while let Ok(true) = self.receive().await {}
+        }
+        std::future::pending().await
+    }
+
     /// Follows the reports until the reader must report again, and returns whether it has a slot. Decides only once
     /// the view contains the reader's own report at `position`.
     async fn follow(&mut self, position: &Position) -> Result<bool> {
-        if self.view.is_none() {
-            let prefix = key_of(&position.namespace, READERS);
-            let reports = Arc::new(Reports { prefix_bytes: prefix.len() });
-            let view = PrefixView::of_selection(&self.client, Keys::prefix(prefix), Some(reports)).await?;
-            view.values().for_each(|kv| self.queue.put(kv));
-            self.view = Some(view);
-        }
-
+        self.open(position).await?;
         loop {
             let now = Instant::now();
             let has_caught_up = self
@@ -102,21 +113,41 @@ impl BatchWait {
                 self.announce("new release waits for this reader's batch");
             }
 
-            let view = self.view.as_mut().expect("was opened above");
-            let Ok(event) = timeout_at(self.queue.next_deadline(now), view.next()).await else { continue };
-            match event? {
-                ViewEvent::Change(change) => {
-                    change.put.iter().for_each(|kv| self.queue.put(kv));
-                    change.gone.iter().for_each(|kv| self.queue.delete(&kv.key));
-                }
-                // Positions from before a restore mean nothing after it.
-                ViewEvent::Reset => {
-                    self.view = None;
-                    self.queue = BatchQueue::default();
-                    return Ok(false);
-                }
-                ViewEvent::Stale | ViewEvent::Fresh => {}
+            let Ok(is_open) = timeout_at(self.queue.next_deadline(now), self.receive()).await else {
+                continue;
+            };
+            if !is_open? {
+                return Ok(false);
             }
         }
+    }
+
+    /// Reads the reports and starts to watch them, unless that has been done.
+    async fn open(&mut self, position: &Position) -> Result<()> {
+        if self.view.is_none() {
+            let prefix = key_of(&position.namespace, READERS);
+            let reports = Arc::new(Reports { prefix_bytes: prefix.len() });
+            let view = PrefixView::of_selection(&self.client, Keys::prefix(prefix), Some(reports)).await?;
+            view.values().for_each(|kv| self.queue.put(kv));
+            self.view = Some(view);
+        }
+        Ok(())
+    }
+
+    /// Passes the next event of the open view to the queue. Returns whether the view is still open.
+    async fn receive(&mut self) -> Result<bool> {
+        match self.view.as_mut().expect("the caller has opened it").next().await? {
+            ViewEvent::Change(change) => {
+                change.put.iter().for_each(|kv| self.queue.put(kv));
+                change.gone.iter().for_each(|kv| self.queue.delete(&kv.key));
+            }
+            // Positions from before a restore mean nothing after it.
+            ViewEvent::Reset => {
+                self.view = None;
+                self.queue = BatchQueue::default();
+            }
+            ViewEvent::Stale | ViewEvent::Fresh => {}
+        }
+        Ok(self.view.is_some())
     }
 }

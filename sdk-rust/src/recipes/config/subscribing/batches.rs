@@ -108,7 +108,8 @@ impl BatchQueue {
         }
 
         let is_checking = report.phase == Phase::Checking;
-        let is_starting = is_checking && before.as_ref().is_none_or(|peer| peer.is_starting);
+        // The first report that this queue sees need not be the first one of its process.
+        let is_starting = is_checking && before.as_ref().map_or(report.release == 0, |peer| peer.is_starting);
         // A waiting reader has got its slot, so new processes may delay the next one again.
         if is_checking && before.as_ref().is_some_and(|peer| peer.report.phase == Phase::Waiting) {
             self.starts_deadline = None;
@@ -291,6 +292,26 @@ mod tests {
 
         assert!(!queue.has_slot(LAST, 25, start + handover));
         assert!(queue.has_slot(LAST, 25, start + 2 * handover));
+    }
+
+    proptest! {
+        /// The reader has worked before, waits, takes its slot, and exits without a result.
+        #[test]
+        fn cf_22_a_handover_counts_whichever_report_of_the_slot_a_queue_sees_first(unseen in 0..3usize) {
+            let start = Instant::now();
+            let handover = Duration::from_millis(HANDOVER_MS);
+            let restart = Some(BatchTerms { limit_ms: 10 * HANDOVER_MS, ..TERMS });
+            let phases = [Phase::Settled, Phase::Waiting, Phase::Checking, Phase::Settled];
+            let mut queue = BatchQueue::default();
+
+            for (revision, phase) in (1..).zip(phases).skip(unseen) {
+                queue.put(&stored(&Report { restart, release: 1, ..report(0, phase) }, revision));
+            }
+            queue.delete(&"0".into());
+
+            prop_assert!(!queue.has_slot(LAST, 25, start));
+            prop_assert!(queue.has_slot(LAST, 25, start + 2 * handover));
+        }
     }
 
     #[test]

@@ -230,12 +230,12 @@ impl Reporter {
             }
 
             let needs_slot = now.phase == Phase::Waiting && !self.has_slot;
-            if !needs_slot {
+            let is_early = now.phase == Phase::Checking && now.check == CheckKind::RepeatsEarlier;
+            if !needs_slot && !is_early {
                 wait = None;
-            } else if wait.is_none()
-                && let Some(restart) = self.restart
-            {
-                wait = Some(BatchWait::new(self.client.clone(), restart, self.notice));
+            } else if let Some(restart) = self.restart {
+                let new_wait = || BatchWait::new(self.client.clone(), restart, self.notice);
+                wait.get_or_insert_with(new_wait).is_early = is_early;
             }
 
             let record_success = async {
