@@ -11,7 +11,6 @@ use folkmoot_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use parking_lot::Mutex;
 
 use crate::clock::ClockCheck;
-use crate::environment;
 use crate::error::{Error, ErrorKind, Result};
 use crate::identity::Process;
 use crate::isolation::Isolation;
@@ -24,6 +23,7 @@ use crate::transport::password::{Password, PasswordSource};
 use crate::transport::tls::Tls;
 use crate::transport::{CallOptions, Connections, SocketSource};
 use crate::watch_hub::Hub;
+use crate::{environment, environments};
 
 /// Shortest allowed `auto_sync` interval. Membership changes are rare, so polling more often would gain nothing.
 const AUTO_SYNC_MIN: Duration = Duration::from_secs(1);
@@ -73,7 +73,9 @@ impl ProcessState {
 pub struct Client {
     /// A forked child replaces the state with its own.
     state: Arc<ArcSwap<ProcessState>>,
+    /// Begins with the prefix of `environment`.
     namespace: Namespace,
+    environment: Option<Arc<str>>,
     /// Replaces the limit of a view in the options.
     pub(crate) view_limit: Option<usize>,
 }
@@ -100,6 +102,29 @@ impl Client {
     /// The prefix is appended to that of this client, so namespaces can be nested.
     pub fn namespace(&self, prefix: impl AsRef<[u8]>) -> Self {
         Self { namespace: self.namespace.nested(prefix.as_ref()), ..self.clone() }
+    }
+
+    /// Returns the environment that this client works in; `None` if it has none. See [`ClientBuilder::environment`].
+    pub fn environment(&self) -> Option<&str> {
+        self.environment.as_deref()
+    }
+
+    /// Returns a client with the same connections and key prefix that works in another environment, or for the empty name
+    /// in none.
+    ///
+    /// # Errors
+    /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if the name is invalid.
+    pub fn in_environment(&self, name: &str) -> Result<Self> {
+        let old_prefix = environments::prefix_of(self.environment().unwrap_or_default())?;
+        let key_prefix = self.namespace.key(b"").slice(old_prefix.len()..);
+        let namespace = Namespace::new(environments::prefix_of(name)?).nested(&key_prefix);
+        Ok(Self { namespace, environment: (!name.is_empty()).then(|| name.into()), ..self.clone() })
+    }
+
+    /// Returns ` environment="NAME"` for a message about something that is missing, or nothing without an environment.
+    #[doc(hidden)]
+    pub fn environment_field(&self) -> String {
+        self.environment().map(|name| format!(" environment={name:?}")).unwrap_or_default()
     }
 
     /// Returns a client with the same connections, whose views each hold at most `bytes`.
@@ -265,6 +290,7 @@ fn parse_endpoints(endpoints: &[String], tls: bool) -> Result<Vec<ConfiguredEndp
 pub struct ClientBuilder {
     endpoints: Option<Vec<String>>,
     namespace: Vec<u8>,
+    environment: Option<String>,
     options: Options,
     reads_environment: bool,
     instance_id: Option<String>,
@@ -284,6 +310,7 @@ impl Default for ClientBuilder {
         Self {
             endpoints: None,
             namespace: Vec::new(),
+            environment: None,
             options,
             reads_environment: true,
             instance_id: None,
@@ -350,7 +377,8 @@ impl ClientBuilder {
         self
     }
 
-    /// Takes neither credentials nor TLS options from the environment, as for a client of a second cluster.
+    /// Ignores the environment variables for credentials and TLS, and `FOLKMOOT_ENVIRONMENT`, as for a client of a second
+    /// cluster.
     pub fn ignore_environment(mut self) -> Self {
         self.reads_environment = false;
         self
@@ -362,6 +390,15 @@ impl ClientBuilder {
     /// endpoints trust the authorities of the system.
     pub fn tls(mut self, tls: Tls) -> Self {
         self.options.tls = Some(tls);
+        self
+    }
+
+    /// Sets the environment, such as `prod`. Its keys, services, configurations, jobs, elections, locks and queues are
+    /// separate from those of all others. The empty name selects none.
+    ///
+    /// A name has up to 63 lowercase letters, digits, `-`, `_` and `.`. The default is `FOLKMOOT_ENVIRONMENT`.
+    pub fn environment(mut self, name: impl Into<String>) -> Self {
+        self.environment = Some(name.into());
         self
     }
 
@@ -456,7 +493,7 @@ impl ClientBuilder {
     ///
     /// # Errors
     /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if there is no endpoint, or if an endpoint, a TLS file,
-    /// the instance id or the interval of [`auto_sync`](Self::auto_sync) is invalid.
+    /// the environment, the instance id or the interval of [`auto_sync`](Self::auto_sync) is invalid.
     pub fn connect_lazy(self) -> Result<Client> {
         self.connect_lazy_with_secret(rand::random())
     }
@@ -464,8 +501,21 @@ impl ClientBuilder {
     /// Like [`connect_lazy`](Self::connect_lazy), but also owns the leases of the client with this [`Client::secret`].
     #[doc(hidden)]
     pub fn connect_lazy_with_secret(self, secret: u128) -> Result<Client> {
-        let Self { endpoints, namespace, mut options, reads_environment, instance_id, program_arguments } =
-            self;
+        let Self {
+            endpoints,
+            namespace,
+            environment: chosen,
+            mut options,
+            reads_environment,
+            instance_id,
+            program_arguments,
+        } = self;
+        let name = match chosen {
+            None if reads_environment => environment::name()?,
+            chosen => chosen.unwrap_or_default(),
+        };
+        let namespace = Namespace::new(environments::prefix_of(&name)?).nested(&namespace);
+
         options.client_secret = secret;
         options.instance_id = environment::instance_id(instance_id, program_arguments)?;
         if reads_environment && options.tls.is_none() {
@@ -489,9 +539,14 @@ impl ClientBuilder {
         }
 
         let state = ProcessState::start(options)?;
+        // A mistyped name looks like an empty environment.
+        if !name.is_empty() {
+            tracing::info!(environment = name, "client works in an environment");
+        }
         Ok(Client {
             state: Arc::new(ArcSwap::new(state)),
-            namespace: Namespace::new(namespace),
+            namespace,
+            environment: (!name.is_empty()).then(|| name.into()),
             view_limit: None,
         })
     }
@@ -513,6 +568,22 @@ impl ClientBuilder {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn c_22_an_environment_precedes_the_key_prefix_and_replaces_the_last_one() {
+        let builder = Client::builder().endpoints(["h:1"]).namespace("team/").environment("prod");
+        let prod = builder.connect_lazy().unwrap().namespace("a/");
+        let staging = prod.in_environment("staging").unwrap();
+        let outside = staging.in_environment("").unwrap();
+
+        assert_eq!(prod.keys().key(b"k"), ".folkmoot/environments/prod/team/a/k");
+        assert_eq!(staging.keys().key(b"k"), ".folkmoot/environments/staging/team/a/k");
+        assert_eq!(outside.keys().key(b"k"), "team/a/k");
+        assert_eq!(
+            [&prod, &staging, &outside].map(Client::environment),
+            [Some("prod"), Some("staging"), None]
+        );
+    }
 
     #[test]
     fn endpoints_come_from_the_environment_if_none_are_given() {

@@ -14,6 +14,15 @@ pub(crate) fn variable(name: &str) -> Option<String> {
     std::env::var(format!("FOLKMOOT_{name}")).ok().filter(|text| !text.is_empty())
 }
 
+/// Returns `FOLKMOOT_ENVIRONMENT`, or the empty name if it is unset. Bytes that aren't UTF-8 make it invalid, and not unset.
+pub(crate) fn name() -> Result<String> {
+    let name = std::env::var_os("FOLKMOOT_ENVIRONMENT").unwrap_or_default().to_string_lossy().into_owned();
+    match crate::environments::prefix_of(&name) {
+        Ok(_) => Ok(name),
+        Err(error) => Err(Error::invalid(format!("FOLKMOOT_ENVIRONMENT: {}", error.message()))),
+    }
+}
+
 /// Returns the name of this machine.
 #[doc(hidden)]
 pub fn host() -> String {

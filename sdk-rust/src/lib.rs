@@ -54,6 +54,8 @@ mod dns_tests;
 #[doc(hidden)]
 pub mod embedding;
 mod environment;
+#[doc(hidden)]
+pub mod environments;
 mod error;
 mod eviction;
 #[cfg(feature = "uniffi")]

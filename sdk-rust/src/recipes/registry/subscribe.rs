@@ -190,6 +190,7 @@ struct Shared {
     /// Id of the process that created the balancer, used to detect a fork.
     pid: u32,
     service: String,
+    environment_field: String,
     engine: Mutex<Picker>,
     revision: AtomicI64,
     picks: PickMeter,
@@ -259,11 +260,13 @@ impl Balancer {
         service: &str,
         policy: Policy,
         zone: String,
+        environment_field: String,
         handle: &tokio::runtime::Handle,
     ) -> Self {
         let shared = Arc::new(Shared {
             pid: runtime::pid(),
             service: service.to_owned(),
+            environment_field,
             engine: Mutex::new(Picker::new(policy, zone)),
             revision: subscription.revision().into(),
             picks: PickMeter::new(service),
@@ -301,8 +304,8 @@ impl Balancer {
             None => {
                 let revision = self.shared.revision.load(Ordering::Relaxed);
                 let text = format!(
-                    "no instance available service={:?} last_seen_revision={revision}",
-                    self.shared.service
+                    "no instance available service={:?}{} last_seen_revision={revision}",
+                    self.shared.service, self.shared.environment_field
                 );
                 Err(Error::new(ErrorKind::NoInstances, text))
             }
