@@ -25,6 +25,8 @@ const (
 	historyPagesMax = 8
 	// historyAttemptsMax limits the attempts to read a history that is unavailable while the records are not.
 	historyAttemptsMax = 5
+	// requestSlack is the time that may pass between two requests for the history.
+	requestSlack = 10 * time.Second
 	// The steps, and the expired instances of a view, may each take a quarter of the view's limit.
 	roomDivisor = 4
 	stepBytes   = 256
@@ -49,7 +51,12 @@ type step struct {
 	address string
 	ttl     time.Duration
 	time    time.Time
+	// isTaken is set for an expiry whose address another service has taken.
+	isTaken bool
 }
+
+// renewed returns the store's time of the last renewal before an expiry.
+func (s *step) renewed() time.Time { return s.time.Add(-s.ttl) }
 
 func (s *step) sizeBytes() int {
 	return stepBytes + len(s.record.Key) + len(s.record.Value) + len(s.address)
@@ -127,7 +134,7 @@ func fallback(steps []*step, revision int64) (expiries []*step, since time.Time)
 		// The newest registration of an address knows best what runs there.
 		successor := newestByAddress[s.address]
 		isReplaced := successor.record.CreateRevision > s.record.CreateRevision && successor.effect != effectExpired
-		if s.effect == effectExpired && last.time.Sub(s.time) <= last.ttl && !isReplaced {
+		if s.effect == effectExpired && last.time.Sub(s.time) <= last.ttl && !isReplaced && !s.isTaken {
 			expiries = append(expiries, s)
 		}
 	}
@@ -163,7 +170,7 @@ func (r Registry) readEndings(ctx context.Context, keys store.Keys, from int64, 
 		}
 		// Any error gets a second attempt, because its cause may have ended just before the probe.
 		if attempts == historyAttemptsMax || (attempts > 1 && !store.IsOutage(err)) {
-			r.store.Logger().Warn("cannot read the history, so expired instances are removed",
+			r.store.Logger().Warn("cannot read the history of the whole namespace, so expired instances are removed",
 				"namespace", r.layout.namespace, "error", err)
 			return endings{revision: probe.Header.GetRevision()}, nil
 		}
@@ -232,7 +239,49 @@ func (r Registry) tryReadEndings(ctx context.Context, keys store.Keys, from int6
 			batches = slices.AppendSeq(batches, slices.Chunk(batch, 1))
 		}
 	}
-	return found, nil
+
+	// A reader of the whole namespace can still check the addresses against its own records.
+	isComplete, err := r.markTaken(ctx, found)
+	if !isComplete && keys != r.layout.allKeys() {
+		clear(found.steps)
+	}
+	return found, err
+}
+
+// markTaken marks the expiries whose address another service has taken, and reports whether it could read all the
+// changes. An address can be taken before the expiry, but not before the last renewal: until then, the two were services
+// of one server.
+func (r Registry) markTaken(ctx context.Context, found endings) (isComplete bool, err error) {
+	expiries := map[string][]*step{}
+	var ageMax time.Duration
+	for _, steps := range found.steps {
+		for _, s := range steps {
+			if s.effect == effectExpired {
+				expiries[s.address] = append(expiries[s.address], s)
+				ageMax = max(ageMax, found.storeTime.Sub(s.renewed()))
+			}
+		}
+	}
+	if len(expiries) == 0 {
+		return true, nil
+	}
+
+	recent := store.ChangesRequest{Ranges: []store.Keys{r.layout.allKeys()}, AgeMax: ageMax + requestSlack}
+	last, err := r.scanHistory(ctx, recent, func(change store.Change) bool {
+		read := func(value []byte) *Instance {
+			return r.layout.read(&store.KeyValue{Key: change.Key, Value: value, Lease: change.Lease})
+		}
+		claim := read(change.Value)
+		if before := read(change.Previous); claim == nil || (before != nil && before.Addr() == claim.Addr()) {
+			return true
+		}
+		for _, s := range expiries[claim.Addr()] {
+			isOther := claim.Service != s.service && change.Lease != s.record.Lease
+			s.isTaken = s.isTaken || (isOther && !time.UnixMilli(change.TimeMs).Before(s.renewed()))
+		}
+		return true
+	})
+	return !last.More, err
 }
 
 // scanHistory passes changes to visit for as long as it returns true. The last page has More set if any are left.

@@ -130,6 +130,9 @@ func (w *recordWriter) tryWrite(ctx context.Context, onConflict OnConflict) (isD
 	case next == planConflict && onConflict != Takeover:
 		return false, w.conflict()
 	default:
+		if err := checkSpelling(ctx, w.store, w.layout.prefix, w.last.instance.Service); err != nil {
+			return false, err
+		}
 		drain, err := w.note().read(ctx)
 		if err != nil {
 			return false, err

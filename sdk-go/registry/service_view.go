@@ -28,6 +28,10 @@ type serviceView struct {
 	// keep is zero if expired instances are turned off, or the store has no history.
 	keep  time.Duration
 	timer *time.Timer
+	// neighbours is set while a view of one service keeps instances.
+	neighbours *neighbours
+	// checked is the revision up to which no other service has taken their addresses; 0 if that is unknown.
+	checked int64
 
 	// endings is the last answer, until the view has caught up with it. A backlog of deletions thus costs one request.
 	endings endings
@@ -102,7 +106,7 @@ func (v *serviceView) poll(ctx context.Context) (store.ViewEvent, bool, error) {
 				return store.ViewEvent{}, false, nil
 			}
 		}
-		if gone := v.dropOverdue(); len(gone) > 0 {
+		if gone := slices.Concat(v.dropOverdue(), v.dropTaken(ctx)); len(gone) > 0 {
 			return store.ViewEvent{Kind: store.Changed, Revision: v.registered.Revision(), Gone: gone}, true, nil
 		}
 
@@ -221,6 +225,14 @@ func (v *serviceView) decide(change store.ViewEvent) store.ViewEvent {
 		change.Put = append(change.Put, added[key].record)
 	}
 	change.Gone = slices.DeleteFunc(change.Gone, func(kv *store.KeyValue) bool { return added[string(kv.Key)].step != nil })
+	if change.IsReset || len(added) > 0 {
+		// The history has covered the new expiries, and says nothing about the instances of a replaced store.
+		v.stopNeighbours()
+		v.checked = 0
+		if !change.IsReset && len(v.kept) == 0 {
+			v.checked = v.endings.revision
+		}
+	}
 	maps.Copy(v.kept, added)
 
 	if v.endings.isUnsupported {
@@ -271,7 +283,7 @@ func (v *serviceView) selectExpired(change store.ViewEvent) map[string]keptInsta
 		}
 	}
 
-	// The history of a service doesn't show that another service has taken an address.
+	// A view of a namespace also keeps instances if it has read only a part of the claims to their addresses.
 	if len(added) > 0 {
 		isOlder := func(kv *store.KeyValue) bool { return kv.CreateRevision <= oldest }
 		v.dropReplaced(added, slices.DeleteFunc(v.registered.Values(), isOlder))
@@ -329,6 +341,39 @@ func (v *serviceView) dropReplaced(kept map[string]keptInstance, records []*stor
 	return dropped
 }
 
+// dropTaken removes and returns the instances whose address another service has taken, or all if that can't be checked.
+func (v *serviceView) dropTaken(ctx context.Context) (dropped []*store.KeyValue) {
+	if len(v.kept) == 0 || v.service == "" {
+		v.stopNeighbours()
+		return nil
+	}
+	if v.neighbours == nil {
+		v.neighbours = v.registry.followNeighbours(ctx, v.service, v.checked, v.registered.Wake)
+	}
+
+	select {
+	case news := <-v.neighbours.news:
+		if news.err == nil {
+			return v.dropReplaced(v.kept, news.records)
+		}
+		v.registry.store.Logger().Warn("cannot read the whole namespace, so expired instances are removed",
+			"namespace", v.registry.layout.namespace, "error", news.err)
+		for _, kept := range v.kept {
+			dropped = append(dropped, kept.record)
+		}
+		clear(v.kept)
+	default:
+	}
+	return dropped
+}
+
+func (v *serviceView) stopNeighbours() {
+	if v.neighbours != nil {
+		v.neighbours.stop()
+		v.neighbours = nil
+	}
+}
+
 // dropOverdue removes and returns the instances whose time is up, and sets the timer for the others.
 func (v *serviceView) dropOverdue() (dropped []*store.KeyValue) {
 	now := time.Now()
@@ -362,5 +407,6 @@ func (v *serviceView) stopTimer() {
 
 func (v *serviceView) close() {
 	v.stopTimer()
+	v.stopNeighbours()
 	v.registered.Close()
 }

@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::SystemTime;
 
-use folkmoot_client::recipes::registry::{Health, Instance};
+use folkmoot_client::recipes::registry::{Health, Instance, spellings};
 
 use super::View;
 use super::checkpoint::Checkpoint;
+use crate::error::Result;
 
 /// The registry's limit for the name of a service.
 const NAME_BYTES_MAX: usize = 255;
@@ -56,6 +57,13 @@ pub(super) fn is_usable(instance: &Instance) -> bool {
 impl View {
     pub(super) fn usable_instances(&self, name: &str) -> impl Iterator<Item = &Instance> + use<'_> {
         self.entries_of(Some(name)).map(|entry| &entry.instance).filter(|instance| is_usable(instance))
+    }
+
+    /// Fails if the service is registered only in another spelling.
+    pub(crate) fn check_spelling(&self, service: &str) -> Result<()> {
+        let registered =
+            self.entries_of(Some(service)).map(|entry| &entry.instance).filter(|one| !one.is_expired);
+        Ok(spellings::check_new(service, registered.map(|one| &one.service))?)
     }
 
     pub(crate) fn followed(&self, name: &str) -> Option<&Followed> {

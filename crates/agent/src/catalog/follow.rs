@@ -5,6 +5,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
+use folkmoot_client::recipes::registry::spellings::{self, Spellings};
 use folkmoot_client::recipes::registry::{Instance, ServiceView};
 use folkmoot_client::{Client, ErrorKind, Get, KeyValue, PrefixView, ViewEvent};
 use futures_util::{StreamExt as _, stream};
@@ -14,10 +15,10 @@ use tokio::time::{sleep, sleep_until, timeout};
 
 use super::checkpoint::Checkpoint;
 use super::coverage::{Source, is_usable};
-use super::{Entry, Namespace, View, spellings};
+use super::{Entry, Namespace, View};
 use crate::disk::DataDir;
-use crate::error::Result;
-use crate::metrics::INVALID_RECORDS;
+use crate::error::{Error, Result};
+use crate::metrics::{INVALID_RECORDS, NAME_SEARCHES};
 
 /// Pause after a failed read of the registry.
 pub(super) const FOLLOW_RETRY: Duration = Duration::from_secs(1);
@@ -459,12 +460,24 @@ impl Namespace {
         }
     }
 
+    /// Returns the spellings of a name, which is in lower case, that have a key.
+    pub(super) async fn search_spellings(&self, client: &Client, name: &str) -> Result<Spellings> {
+        NAME_SEARCHES.add(1);
+        let found = spellings::search(client, self.layout.prefix(), name).await?;
+        if found.is_partial && found.names.is_empty() {
+            return Err(Error::unavailable(
+                "too many similar names with capitals, register the service in lower case",
+            ));
+        }
+        Ok(found)
+    }
+
     /// Waits until one service, or all, are at least as new in the view as they are in the store now.
     pub(crate) async fn catch_up(&self, client: &Client, service: Option<&str>) -> Result<()> {
         if self.demand.is_some()
             && let Some(name) = service
         {
-            let found = spellings::search(client, self.layout.prefix(), &name.to_ascii_lowercase()).await?;
+            let found = self.search_spellings(client, &name.to_ascii_lowercase()).await?;
             let mut spellings = found.names;
             spellings
                 .extend(self.view.borrow().entries_of(service).map(|entry| entry.instance.service.clone()));

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use folkmoot_client::recipes::registry::ServiceView;
+use folkmoot_client::recipes::registry::spellings::{SPELLINGS_MAX, Spellings};
 use folkmoot_client::{Client, Keys};
 use futures_util::future::select_all;
 use tokio::sync::SemaphorePermit;
@@ -13,7 +14,6 @@ use tokio::time::{sleep, timeout};
 use super::checkpoint::Checkpoint;
 use super::demand::{Demand, Interest, Queue, charged_bytes};
 use super::follow::{FIRST_RESOLVE_TIMEOUT, FOLLOW_RETRY, jittered};
-use super::spellings::{self, SPELLINGS_MAX, Spellings};
 use super::{Entry, Namespace, View};
 use crate::error::{Error, Result};
 use crate::limits::Permit;
@@ -269,7 +269,7 @@ impl Follower<'_> {
         // The first contact with the store sets the lowest index.
         let _ = self.namespace.view.subscribe().wait_for(|view| view.is_ready).await;
         let read_permit = self.read_permit(queue).await;
-        let search = spellings::search(self.client, self.namespace.layout.prefix(), &self.interest.name);
+        let search = self.namespace.search_spellings(self.client, &self.interest.name);
         let found = Box::pin(search).await;
         if found.is_err() {
             sleep(MISS_PAUSE).await;

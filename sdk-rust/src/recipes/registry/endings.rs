@@ -1,11 +1,12 @@
 //! Asks the store's history how instances have ended, which a watch doesn't say.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::time::Duration;
 
+use bytes::Bytes;
 use tokio::time::Instant;
 
-use super::expiry::{self, Step, TTL_MAX};
+use super::expiry::{self, Claim, Step, TTL_MAX};
 use super::instance::Instance;
 use super::layout::Layout;
 use crate::backoff::Backoff;
@@ -22,6 +23,8 @@ const BATCH_SERVICES: usize = 64;
 const PAGES_MAX: usize = 8;
 /// Limit of the attempts to read a history that is unavailable while the records are not.
 const ATTEMPTS_MAX: usize = 5;
+/// Time that may pass between two requests for the history.
+const REQUEST_SLACK: Duration = Duration::from_secs(10);
 /// The steps, and the expired instances of a view, may each take this part of the view's limit: a quarter.
 pub(super) const ROOM_DIVISOR: usize = 4;
 
@@ -31,6 +34,8 @@ pub(super) struct Endings {
     /// Later expiries are unknown.
     pub revision: i64,
     steps: BTreeMap<String, Vec<Step>>,
+    /// The revisions and keys of the expiries whose address another service has taken.
+    taken: BTreeSet<(i64, Bytes)>,
     /// One moment on the store's clock and on ours.
     read_at: Option<(i64, Instant)>,
 }
@@ -45,7 +50,10 @@ impl Endings {
         let fallback = expiry::fallback(self.steps.get(service)?, revision)?;
         let (now_ms, now) = self.read_at?;
         let until = now + keep.checked_sub(fallback.last.age(now_ms))?;
-        Some((fallback.expiries, until))
+
+        let mut expiries = fallback.expiries;
+        expiries.retain(|step| !self.taken.contains(&(step.record.mod_revision, step.record.key.clone())));
+        Some((expiries, until))
     }
 }
 
@@ -55,6 +63,7 @@ pub(super) struct EndingReader {
     pub client: Client,
     pub layout: Layout,
     keys: Keys,
+    is_of_one_service: bool,
     /// How long expired instances stay in use. Zero if that is turned off, or the store has no history.
     pub keep: Duration,
 }
@@ -62,7 +71,13 @@ pub(super) struct EndingReader {
 impl EndingReader {
     pub fn new(client: &Client, layout: &Layout, service: Option<&str>) -> Result<Self> {
         let keep = client.connections()?.options.keep_expired;
-        Ok(Self { client: client.clone(), layout: layout.clone(), keys: layout.keys(service)?, keep })
+        Ok(Self {
+            client: client.clone(),
+            layout: layout.clone(),
+            keys: layout.keys(service)?,
+            is_of_one_service: service.is_some(),
+            keep,
+        })
     }
 
     /// Returns the endings of the wanted services that have an expiry at or after the revision `from`.
@@ -90,7 +105,11 @@ impl EndingReader {
             // Any error gets a second attempt, because its cause may have ended just before the probe.
             if attempts == ATTEMPTS_MAX || (attempts > 1 && !is_outage(&error)) {
                 let namespace = self.layout.namespace();
-                tracing::warn!(%error, namespace, "cannot read the history, so expired instances are removed");
+                tracing::warn!(
+                    %error,
+                    namespace,
+                    "cannot read the history of the whole namespace, so expired instances are removed"
+                );
                 return Ok(Endings { revision: probe.header.revision, ..Endings::default() });
             }
 
@@ -109,8 +128,7 @@ impl EndingReader {
             true
         });
         let Scan { revision, now_ms, .. } = search.await?;
-        let mut endings =
-            Endings { revision, steps: BTreeMap::new(), read_at: Some((now_ms, Instant::now())) };
+        let mut endings = Endings { revision, read_at: Some((now_ms, Instant::now())), ..Endings::default() };
 
         services.retain(|service| is_wanted(service));
         let ranges: Vec<_> = services.iter().flat_map(|service| self.layout.keys(Some(service))).collect();
@@ -137,7 +155,42 @@ impl EndingReader {
                 batches.extend(batch.chunks(1));
             }
         }
+
+        // A reader of the whole namespace can still check the addresses against its own records.
+        if !self.find_taken(&mut endings, now_ms).await? && self.is_of_one_service {
+            endings.steps.clear();
+        }
         Ok(endings)
+    }
+
+    /// Notes the expiries whose address another service has taken. Returns whether it could read all the changes.
+    async fn find_taken(&self, endings: &mut Endings, now_ms: i64) -> Result<bool> {
+        let mut expiries = HashMap::<_, Vec<_>>::new();
+        let mut since_ms = now_ms;
+        for (service, steps) in &endings.steps {
+            for step in steps.iter().filter(|step| step.is_expiry()) {
+                expiries.entry(&step.address).or_default().push((service, step));
+                since_ms = since_ms.min(step.renewed_ms());
+            }
+        }
+        if expiries.is_empty() {
+            return Ok(true);
+        }
+
+        // The store measures the age when the request arrives.
+        let age_max = Duration::from_millis(since_ms.abs_diff(now_ms)) + REQUEST_SLACK;
+        let recent = ChangeFilter { age_max, only_deletions: false, value_bytes_max: u32::MAX };
+        let namespace = [self.layout.keys(None)?];
+        let scan = self.scan(&namespace, 0, recent, |change| {
+            let Some(claim) = Claim::of(&self.layout, change) else { return true };
+            for (service, step) in expiries.get(&claim.address).into_iter().flatten() {
+                if claim.ends(service, step) {
+                    endings.taken.insert((step.record.mod_revision, step.record.key.clone()));
+                }
+            }
+            true
+        });
+        Ok(scan.await?.is_complete)
     }
 
     /// Passes changes to `visit` for as long as it returns true.

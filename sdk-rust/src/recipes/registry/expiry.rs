@@ -81,9 +81,51 @@ impl Step {
         ENTRY_BYTES + self.record.key.len() + self.record.value.len() + self.address.len()
     }
 
+    pub fn is_expiry(&self) -> bool {
+        self.effect == Effect::Expired
+    }
+
+    /// Returns the store's time of the last renewal before an expiry.
+    pub fn renewed_ms(&self) -> i64 {
+        self.time_ms - self.ttl.as_millis() as i64
+    }
+
     /// Returns the age of the step at a time of the store.
     pub fn age(&self, now_ms: i64) -> Duration {
         Duration::from_millis(now_ms.saturating_sub(self.time_ms).max(0).unsigned_abs())
+    }
+}
+
+/// The registration of an address.
+#[derive(Debug)]
+pub(super) struct Claim {
+    pub address: String,
+    service: String,
+    lease: i64,
+    time_ms: i64,
+}
+
+impl Claim {
+    /// Returns `None` unless the change gives its key a new address.
+    pub fn of(layout: &Layout, change: &KeyChange) -> Option<Self> {
+        let read = |value: &Option<Bytes>| {
+            let (key, value) = (change.key.clone(), value.clone()?);
+            layout.read(&KeyValue { key, value, lease: change.lease, ..KeyValue::default() })
+        };
+        let instance = read(&change.value)?;
+        let address = instance.addr();
+        if read(&change.previous).is_some_and(|before| before.addr() == address) {
+            return None;
+        }
+        let time_ms = change.revision_meta.time_ms.unwrap_or_default();
+        Some(Self { address, service: instance.service, lease: change.lease, time_ms })
+    }
+
+    /// Returns whether another service has taken the address of an expired instance of `service`. That can happen before
+    /// the expiry, but not before the last renewal: until then, the two were services of one server.
+    pub fn ends(&self, service: &str, expiry: &Step) -> bool {
+        let is_other = self.service != service && self.lease != expiry.record.lease;
+        is_other && self.address == expiry.address && self.time_ms >= expiry.renewed_ms()
     }
 }
 
@@ -202,6 +244,31 @@ mod tests {
         ] {
             let changes = play(&format!("a1:UP b2:UP {ending}"), 10);
             assert_eq!(kept_ids(&changes, i64::MAX), expected, "{ending}");
+        }
+    }
+
+    #[test]
+    fn r_18_another_service_takes_an_address_from_the_last_renewal_on() {
+        let layout = Layout::of("n");
+        for (script, lease, is_taken) in [
+            ("a1:UP +60 a1:expire +5 x1:STARTING", 8, true),
+            ("a1:UP +60 a1:expire x1:UP x1:expire", 8, true),
+            ("a1:UP +51 x1:UP +9 a1:expire", 8, true),
+            ("a1:UP +49 x1:UP +11 a1:expire", 8, false),
+            ("a1:UP x1:UP +59 x1:DEGRADED +1 a1:expire", 8, false),
+            ("a1:UP x2:UP +59 x1:UP +1 a1:expire", 8, true),
+            ("a1:UP +59 x1:UP +1 a1:expire", 7, false),
+            ("a1:UP +60 a1:expire x2:UP", 8, false),
+        ] {
+            let mut changes = play(script, 10);
+            for change in changes.iter_mut().filter(|change| change.key.ends_with(b"/x")) {
+                change.key = "services/n/other/x".into();
+                change.lease = lease;
+            }
+
+            let expiry = changes.iter().filter_map(|change| Step::of(&layout, change)).find(Step::is_expiry);
+            let mut claims = changes.iter().filter_map(|change| Claim::of(&layout, change));
+            assert_eq!(claims.any(|claim| claim.ends("s", expiry.as_ref().unwrap())), is_taken, "{script}");
         }
     }
 

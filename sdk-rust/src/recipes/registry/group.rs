@@ -20,7 +20,7 @@ use super::earlier_leases::{EarlierLeases, Renewal};
 use super::instance::{Health, Instance, unique};
 use super::reason::{HealthReport, HealthSetter};
 use super::record_watches::RecordWatches;
-use super::{Registry, WRITE_ATTEMPTS_MAX, limits, segment};
+use super::{Registry, WRITE_ATTEMPTS_MAX, limits, segment, spellings};
 use crate::backoff::Backoff;
 use crate::client::Client;
 use crate::clock::now_ms;
@@ -115,7 +115,8 @@ impl RegistrationGroup {
     ///
     /// # Errors
     /// [`InvalidArgument`](ErrorKind::InvalidArgument) if the instance is invalid or too large; nothing is queued then.
-    /// [`AlreadyRegistered`](ErrorKind::AlreadyRegistered) while a later process has taken the id over.
+    /// [`AlreadyRegistered`](ErrorKind::AlreadyRegistered) while a later process has taken the id over, or the service
+    /// is registered in another spelling.
     pub fn put(&self, mut instance: Instance) -> impl Future<Output = Result<()>> + Send + use<> {
         self.registry.layout.namespace().clone_into(&mut instance.namespace);
         instance.incarnation.clone_from(&self.incarnation);
@@ -663,6 +664,31 @@ impl GroupTask {
         Ok(self.session.insert(session).clone())
     }
 
+    /// Returns the errors of the keys that would be created in a second spelling of their service.
+    fn check_spellings(&self, keys: &[Bytes]) -> impl Future<Output = HashMap<Bytes, Error>> + use<> {
+        let mut by_service = HashMap::<_, Vec<_>>::new();
+        for key in keys {
+            let is_created = |entry: &Entry| entry.is_new && entry.revision == 0 && entry.record.is_some();
+            if self.entries.get(key).is_some_and(is_created) {
+                let service = key[self.prefix.len()..].split(|byte| *byte == b'/').next().unwrap_or_default();
+                by_service
+                    .entry(String::from_utf8_lossy(service).into_owned())
+                    .or_default()
+                    .push(key.clone());
+            }
+        }
+
+        let check = |(service, keys): (String, Vec<Bytes>)| {
+            let (client, prefix) = (self.client.clone(), self.prefix.clone());
+            async move {
+                let error = spellings::check_in_store(&client, &prefix, &service).await.err()?;
+                Some(Vec::from_iter(keys.into_iter().map(|key| (key, error.clone()))))
+            }
+        };
+        let checks = join_all(by_service.into_iter().map(check));
+        async move { checks.await.into_iter().flatten().flatten().collect() }
+    }
+
     /// Writes some of the dirty records. Returns the first error.
     async fn write(&mut self) -> Result<()> {
         let mut keys = self.next_writes();
@@ -671,6 +697,7 @@ impl GroupTask {
         if session.is_err() {
             keys = self.dirty.iter().cloned().collect();
         }
+        let refusals = if session.is_ok() { self.check_spellings(&keys).await } else { HashMap::new() };
         let session = &session;
         let leases = &self.leases;
 
@@ -679,6 +706,7 @@ impl GroupTask {
             self.dirty.remove(&key);
             self.last_written.clone_from(&key);
             let mut entry = self.entries.remove(&key).unwrap_or_default();
+            let session = refusals.get(&key).map_or(session.as_ref(), Err);
             writes.push(async move {
                 let outcome = match session {
                     Ok(session) => {

@@ -31,6 +31,7 @@ mod host_maintenance;
 mod instance;
 mod layout;
 mod limits;
+mod neighbours;
 mod plan;
 mod reason;
 mod record;
@@ -39,6 +40,8 @@ mod record_writer;
 mod registration;
 mod registration_task;
 mod service_view;
+#[doc(hidden)]
+pub mod spellings;
 mod subscribe;
 mod summary;
 mod worker;
@@ -95,7 +98,16 @@ pub struct Registry {
     filters: Vec<Filter>,
 }
 
+/// The registry namespace of applications that name none.
+pub const DEFAULT_NAMESPACE: &str = "default";
+
 impl Client {
+    /// Returns the service registry of the [default namespace](DEFAULT_NAMESPACE), which is all that most applications
+    /// need.
+    pub fn default_registry(&self) -> Registry {
+        self.registry(DEFAULT_NAMESPACE)
+    }
+
     /// Returns the service registry of this namespace, whose name must not be empty or contain a slash.
     ///
     /// The namespaces `go-zero:`, `kratos-grpc:` and `kratos-http:` contain the instances that those frameworks have
@@ -311,6 +323,13 @@ impl Registry {
     pub async fn balancer(&self, service: &str, policy: Policy) -> Result<Balancer> {
         let subscription = self.subscribe(service).await?;
         let connections = self.client.connections()?;
-        Ok(Balancer::start(subscription, service, policy, self.zone.clone(), &connections.handle))
+        Ok(Balancer::start(
+            subscription,
+            service,
+            policy,
+            self.zone.clone(),
+            self.client.environment_field(),
+            &connections.handle,
+        ))
     }
 }

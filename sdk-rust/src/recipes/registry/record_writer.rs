@@ -4,17 +4,19 @@
 
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, try_join_all};
+use futures_util::future::{BoxFuture, try_join, try_join_all};
 use tokio::sync::mpsc::WeakSender;
 
 use super::drain_note::DrainNote;
-use super::instance::Health;
+use super::instance::{Health, Instance};
+use super::layout::Layout;
 use super::limits::{self, WORKERS_MAX};
 use super::plan::{Plan, WorkerState};
 use super::reason::{HealthReport, HealthSetter};
 use super::record::Record;
 use super::registration::OnConflict;
 use super::registration_task::Stop;
+use super::spellings;
 use super::worker::Worker;
 use crate::backoff::Backoff;
 use crate::client::Client;
@@ -201,8 +203,15 @@ impl RecordWriter {
     }
 
     async fn new_record(&self) -> Result<Record> {
+        let Instance { namespace, service, .. } = &self.state.last.instance;
+        let layout = Layout::of(namespace);
+        let key = self.key();
+        let note = DrainNote::of(&self.client, &key);
+        let spelling = Box::pin(spellings::check_in_store(&self.client, layout.prefix(), service));
+        let (drain, ()) = try_join(note.read(), spelling).await?;
+
         let mut record = self.state.new_record(now_ms());
-        if let Some(drain) = DrainNote::of(&self.client, &self.key()).read().await? {
+        if let Some(drain) = drain {
             record.set_by_operator(drain, now_ms());
         }
         Ok(record)

@@ -5,11 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::time::{Instant, sleep_until, timeout_at};
+use futures_util::future::OptionFuture;
+use tokio::time::{Instant, sleep_until};
 
 use super::endings::{EndingReader, Endings, ROOM_DIVISOR};
 use super::instance::Instance;
 use super::layout::Layout;
+use super::neighbours::Neighbours;
 use crate::backoff::Backoff;
 use crate::client::Client;
 use crate::error::{ErrorKind, Result};
@@ -36,6 +38,13 @@ impl Kept {
     }
 }
 
+enum News {
+    Own(ViewEvent),
+    Neighbours(Result<Vec<KeyValue>>),
+    /// The time of an expired instance is up.
+    TimeIsUp,
+}
+
 /// Follows one service, or all. Its changes show an expired instance as put for as long as it stays in use.
 #[derive(Debug)]
 #[doc(hidden)]
@@ -43,6 +52,8 @@ pub struct ServiceView {
     registered: PrefixView,
     kept: BTreeMap<Bytes, Kept>,
     service: Option<String>,
+    /// Set while a view of one service keeps instances.
+    neighbours: Option<Neighbours>,
     reader: EndingReader,
     /// How long the instances of a replaced store stay in use. That needs no history.
     keep_replaced: Duration,
@@ -86,6 +97,7 @@ impl ServiceView {
             registered: Box::pin(layout.view(client, service)).await?,
             kept: BTreeMap::new(),
             service: service.map(str::to_owned),
+            neighbours: None,
             reader,
             keep_replaced: Duration::ZERO,
             endings: Endings::default(),
@@ -147,12 +159,18 @@ impl ServiceView {
                 }
             }
 
-            match self.next_before_time_limit().await? {
-                None => return Ok(ViewEvent::Change(self.drop_overdue())),
-                Some(ViewEvent::Change(change)) => self.undecided = Some(change),
-                Some(ViewEvent::Stale) => self.is_watch_stale = true,
-                Some(ViewEvent::Fresh) => self.is_watch_stale = false,
-                Some(ViewEvent::Reset) => {
+            match self.next_news().await? {
+                News::TimeIsUp => return Ok(ViewEvent::Change(self.drop_overdue())),
+                News::Neighbours(records) => {
+                    let change = self.drop_taken(records);
+                    if !change.is_empty() {
+                        return Ok(ViewEvent::Change(change));
+                    }
+                }
+                News::Own(ViewEvent::Change(change)) => self.undecided = Some(change),
+                News::Own(ViewEvent::Stale) => self.is_watch_stale = true,
+                News::Own(ViewEvent::Fresh) => self.is_watch_stale = false,
+                News::Own(ViewEvent::Reset) => {
                     self.endings = Endings::default();
                     return Ok(ViewEvent::Reset);
                 }
@@ -160,17 +178,24 @@ impl ServiceView {
         }
     }
 
-    /// Waits for an event of the records. Returns `None` once the time of an expired instance is up.
-    async fn next_before_time_limit(&mut self) -> Result<Option<ViewEvent>> {
+    /// Waits for an event of the records, or for one that can end an expired instance.
+    async fn next_news(&mut self) -> Result<News> {
         let Some(limit) = self.kept.values().map(|kept| kept.until).min() else {
-            return self.registered.next().await.map(Some);
+            self.neighbours = None;
+            return self.registered.next().await.map(News::Own);
         };
         if limit <= Instant::now() {
-            return Ok(None);
+            return Ok(News::TimeIsUp);
         }
+
         let handle = self.reader.client.connections()?.handle.clone();
-        let event = runtime::within(&handle, async { timeout_at(limit, self.registered.next()).await }).await;
-        event.ok().transpose()
+        let neighbours = OptionFuture::from(self.neighbours.as_mut().map(|others| Box::pin(others.next())));
+        tokio::select! {
+            biased;
+            event = self.registered.next() => event.map(News::Own),
+            Some(records) = neighbours => Ok(News::Neighbours(records)),
+            () = runtime::within(&handle, async { sleep_until(limit).await }) => Ok(News::TimeIsUp),
+        }
     }
 
     /// Returns `None` if the store hasn't answered. The last instances then stay in use, as in any outage.
@@ -217,6 +242,12 @@ impl ServiceView {
         }
         change.put.extend(added.values().map(|kept| kept.record.clone()));
         change.gone.retain(|kv| !added.contains_key(&kv.key));
+        if let Some(service) = self.service.as_ref().filter(|_| change.is_reset || !added.is_empty()) {
+            // The history has covered the new expiries, and says nothing about the instances of a replaced store.
+            let checked = (!change.is_reset && self.kept.is_empty()).then_some(self.endings.revision);
+            self.neighbours =
+                Some(Neighbours::after(&self.reader.client, &self.reader.layout, service, checked));
+        }
         self.kept.extend(added);
 
         // The answer for a snapshot lacks the services that are not empty yet.
@@ -288,7 +319,7 @@ impl ServiceView {
             }
         }
 
-        // The history of a service doesn't show that another service has taken an address.
+        // A view of a namespace also keeps instances if it has read only a part of the claims to their addresses.
         if let Some(oldest) = added.values().map(|kept| kept.revision).min() {
             let newer = self.registered.values().filter(|kv| kv.create_revision > oldest);
             drop_replaced(&mut added, &self.reader.layout, newer);
@@ -329,6 +360,24 @@ impl ServiceView {
             );
         }
         added
+    }
+
+    /// Drops the instances whose address these records of other services take, or all if those can't be read.
+    fn drop_taken(&mut self, records: Result<Vec<KeyValue>>) -> Change {
+        let gone = match records {
+            Ok(records) => drop_replaced(&mut self.kept, &self.reader.layout, &records),
+            // The view of the records reports the end of the client.
+            Err(error) if error.kind() == ErrorKind::Closed => {
+                self.neighbours = None;
+                Vec::new()
+            }
+            Err(error) => {
+                let namespace = self.reader.layout.namespace();
+                tracing::warn!(%error, namespace, "cannot read the whole namespace, so expired instances are removed");
+                std::mem::take(&mut self.kept).into_values().map(|kept| kept.record).collect()
+            }
+        };
+        Change { revision: self.registered.revision(), gone, ..Change::default() }
     }
 
     fn drop_overdue(&mut self) -> Change {

@@ -1,23 +1,25 @@
-//! Finds the spellings under which a service is stored. Names match in any case, but the prefixes of keys do not.
+//! Finds the spellings under which a service is stored. In DNS and in Consul's API, names match in any case, but the
+//! prefixes of keys do not.
 //!
 //! Each spelling is the name in lower case, or has a first capital at one of its letters. So one narrow range for each
 //! letter covers them all. One wide range would not do, because etcd counts all keys of a range, whatever the limit.
 
 use std::collections::BTreeSet;
 
-use folkmoot_client::{Client, Get, Keys, Txn};
+use crate::client::Client;
+use crate::error::{Error, ErrorKind, Result};
+use crate::kv::{Get, Keys, Txn};
 
-use crate::error::{Error, Result};
-use crate::metrics::NAME_SEARCHES;
-
-pub(super) const SPELLINGS_MAX: usize = 8;
+/// Most spellings that a search finds.
+pub const SPELLINGS_MAX: usize = 8;
 /// Half of the operations that a store accepts in a transaction by default.
 const BATCH_RANGES: usize = 64;
 const REQUESTS_MAX: usize = 32;
 
 /// The result of a search.
-#[derive(Default)]
-pub(super) struct Spellings {
+#[derive(Debug, Default)]
+pub struct Spellings {
+    /// Each has a key.
     pub names: BTreeSet<String>,
     /// Whether the search has ended at a limit.
     pub is_partial: bool,
@@ -83,8 +85,7 @@ impl Search {
 
 /// Returns the spellings of `name`, which is in lower case, that have a key. Takes one request if no similar name has a
 /// capital.
-pub(super) async fn search(client: &Client, prefix: &str, name: &str) -> Result<Spellings> {
-    NAME_SEARCHES.add(1);
+pub async fn search(client: &Client, prefix: &str, name: &str) -> Result<Spellings> {
     let full_key = |rest: &[u8]| [prefix.as_bytes(), rest].concat();
     let mut search = Search::new(name);
 
@@ -92,10 +93,12 @@ pub(super) async fn search(client: &Client, prefix: &str, name: &str) -> Result<
         let batch: Vec<_> = search.ranges.drain(..search.ranges.len().min(BATCH_RANGES)).collect();
         let ranges = batch.iter().map(|range| Keys::range(full_key(&range.start)..full_key(&range.end)));
         let reads = ranges.map(|keys| Get::new(keys).keys_only().limit(1));
-        let response = client.commit(reads.fold(Txn::new(), Txn::and_then)).await?;
+        let response = client.commit_idempotent(reads.fold(Txn::new(), Txn::and_then)).await?;
 
         for (at, range) in batch.into_iter().enumerate() {
-            let read = response.get(at).ok_or_else(|| Error::unavailable("response to a read is missing"))?;
+            let read = response
+                .get(at)
+                .ok_or_else(|| Error::new(ErrorKind::Unavailable, "response to a read is missing"))?;
             let Some(kv) = read.first() else { continue };
             if search.found.len() == SPELLINGS_MAX {
                 return Ok(Spellings { names: search.found, is_partial: true });
@@ -107,12 +110,31 @@ pub(super) async fn search(client: &Client, prefix: &str, name: &str) -> Result<
         }
     }
 
-    if search.found.is_empty() {
-        return Err(Error::unavailable(
-            "too many similar names with capitals, register the service in lower case",
-        ));
-    }
     Ok(Spellings { names: search.found, is_partial: true })
+}
+
+/// Fails if a registration of `service` would give it a second spelling beside the registered ones (R-23).
+pub fn check_new<'a>(service: &str, registered: impl IntoIterator<Item = &'a String>) -> Result<()> {
+    let registered = BTreeSet::from_iter(registered.into_iter().map(String::as_str));
+    match registered.first() {
+        Some(other) if !registered.contains(service) => Err(Error::new(
+            ErrorKind::AlreadyRegistered,
+            format!(
+                "service name differs only in case from a registered one, and gateways would mix their instances: \
+                 use that spelling or another name service={service:?} registered={other:?}"
+            ),
+        )),
+        _ => Ok(()),
+    }
+}
+
+/// Like [`check_new`], with the spellings in the store. Passes for a user who may not read the whole namespace.
+pub(super) async fn check_in_store(client: &Client, prefix: &str, service: &str) -> Result<()> {
+    match search(client, prefix, &service.to_ascii_lowercase()).await {
+        Ok(found) => check_new(service, &found.names),
+        Err(error) if error.kind() == ErrorKind::PermissionDenied => Ok(()),
+        Err(error) => Err(error),
+    }
 }
 
 #[cfg(test)]
