@@ -1,18 +1,20 @@
-"""Instances lose the store while their gateways don't (R-18).
+"""Instances lose the store, or copies their source, while their gateways don't (R-18, R-22).
 
 A seed selects how each instance is cut off, and the order of the incidents at the agent. With NIGHTLY=1, the partition
 lasts for two minutes.
 """
 
+import contextlib
 import json
 import os
 import random
+import signal
 import subprocess
 import sys
 import time
 
 import pytest
-from stage import HERE, PATIENCE, kill, until
+from stage import HERE, PATIENCE, Stage, kill, until
 from test_consumers import CLIENTS, IS_NIGHTLY, Load, get_for_ever, nightly, start_gateway
 
 sys.path.append(str(HERE.parent / "rollouts"))
@@ -109,6 +111,48 @@ def test_r_18_no_request_fails_while_all_instances_are_cut_off(stage, guide, fla
     lists.assert_no_failure("Consul's API")
 
 
+def test_r_22_every_protocol_serves_the_copies_of_a_failed_or_drained_source(stage):
+    (stage.folder / "west").mkdir()
+    west = stage.enter_context(Stage(stage.folder / "west"))
+    _, port = stage.start_backend("grpc", "a")
+    put(west, "api/a", port)
+    put(west, "api/warns", 1, health="DEGRADED")
+    stage.start("link", *stage.client, "link", f"--from={west.store.endpoint}", "--as=west")
+    stage.start_agent("--failover=west")
+    until(lambda: passing(stage, "api") == ["a@west"])
+
+    def ask_dns_for_ever():
+        with contextlib.suppress(subprocess.CalledProcessError):  # The agent ends with the test.
+            while True:
+                ports = [line.split()[2] for line in stage.dig("api.service.folkmoot", "SRV", "+short").splitlines()]
+                yield "answer" if ports == [str(port)] else f"error {ports}"
+                time.sleep(0.05)
+
+    def wait_for_copy(health):
+        until(lambda: f'"health":"{health}"' in stage.cli("get", "services/west/api/a@west"))
+        assert passing(stage, "api", "&consistent") == ["a@west"]
+        calls.settles_on("a")
+
+    file = stage.write("application.yaml", stage.guide("grpc"))
+    calls = Load(stage.start("grpc", *CLIENTS["python"](stage), stdout=subprocess.PIPE, GRPC_XDS_BOOTSTRAP=file).stdout)
+    calls.settles_on("a")
+    calls.take()
+    loads = {"xDS": calls, "Consul's API": Load(ask_consul_for_ever(stage)), "DNS": Load(ask_dns_for_ever())}
+
+    west.store.process.send_signal(signal.SIGSTOP)
+    wait_for_copy("DEGRADED")
+    assert sorted(stage.statuses("api")) == ["passing", "warning"]
+    west.store.process.send_signal(signal.SIGCONT)
+    wait_for_copy("UP")
+    west.cli("site", "drain")
+    wait_for_copy("DEGRADED")
+    for name, load in loads.items():
+        load.assert_no_failure(name)
+
+    put(stage, "api/local", port)
+    until(lambda: passing(stage, "api") == ["local"])
+
+
 def put(stage, key, port, lease=0, health="UP", padding_bytes=0):
     record = {"Addr": f"127.0.0.1:{port}", "Metadata": {"health": health}, "Padding": "x" * padding_bytes}
     stage.store.put(f"services/default/{key}", json.dumps(record), lease=lease)
@@ -140,9 +184,31 @@ def test_r_18_only_callers_see_expired_instances_and_only_until_they_are_replace
     until(lambda: passing(stage, "api") == ["b"])
     put(stage, "api/other-spelling", 9)
     until(lambda: passing(stage, "api") == ["other-spelling"])
-    if not flags:
-        put(stage, "other/same-address", 3)
-        until(lambda: passing(stage, "unasked") == [])
+    put(stage, "other/same-address", 3)
+    until(lambda: passing(stage, "unasked") == [])
+    assert "<c>" not in render(stage, "unasked")
+
+
+def render(stage, service):
+    loop = "{% for one in service('NAME') %}<{{ one.id }}>{% endfor %}".replace("NAME", service)
+    return stage.cli("render", f"{stage.write('one.j2', loop)}:{stage.folder}/one", "--dry-run")
+
+
+def test_r_18_a_reader_that_cannot_check_the_address_keeps_nothing(stage):
+    stage.start_agent()
+    let_expire(stage, "api/a")
+    for name, permission in [("wide", "default"), ("narrow", "default/api")]:
+        stage.cli("role", "add", name)
+        stage.cli("role", "permit", name, "--discover", permission)
+        stage.cli("user", "add", f"{name}:secret")
+        stage.cli("user", "grant-role", name, name)
+    for command in ["user add root:secret", "user grant-role root root", "auth enable"]:
+        stage.cli(*command.split())
+
+    stage.client.append("--user=wide:secret")
+    assert "<a>" in render(stage, "api")
+    stage.client[-1] = "--user=narrow:secret"
+    assert "<a>" not in render(stage, "api")
 
 
 def test_r_18_a_service_with_too_much_history_empties_no_other(stage, monkeypatch):

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 
+use folkmoot_client::recipes::registry::Health;
 use folkmoot_client::{Client, PrefixView};
 use futures_util::future::{join_all, select_all};
 use parking_lot::Mutex;
@@ -15,7 +16,7 @@ use tokio::time::{sleep, sleep_until};
 
 use super::coverage::is_usable;
 use super::follow::{FOLLOW_RETRY, jittered};
-use super::{Namespace, Service, View};
+use super::{Entry, Namespace, Service, View};
 use crate::disk::{self, DataDir};
 use crate::error::Result;
 use crate::metrics::{DRAINED_NAMESPACES, FAILED_OVER_SERVICES, FAILOVERS};
@@ -38,8 +39,10 @@ enum Supply {
     Enough,
     /// Some instances are healthy, but fewer than the minimum.
     Few,
-    /// Its instances are degraded, or their leases have expired.
+    /// Its instances were healthy until their source failed, their site was drained, or their leases expired.
     LastResort,
+    /// Its instances are degraded by their own checks.
+    Degraded,
     /// None takes calls.
     Nothing,
     Unknown,
@@ -70,10 +73,12 @@ impl Rule {
     fn supply(self, service: Option<&Service>) -> Supply {
         let Some(service) = service else { return Supply::Unknown };
         let mut instances = service.entries.iter().map(|entry| &entry.instance);
+        let is_passing = |entry: &Arc<Entry>| entry.health() == Health::Up && entry.instance.weight != 0;
         match instances.clone().filter(|instance| is_usable(instance)).take(self.healthy_min).count() {
             healthy if healthy == self.healthy_min => Supply::Enough,
             1.. => Supply::Few,
-            0 if instances.any(|instance| instance.takes_calls()) => Supply::LastResort,
+            0 if service.entries.iter().any(is_passing) => Supply::LastResort,
+            0 if instances.any(|instance| instance.takes_calls()) => Supply::Degraded,
             0 => Supply::Nothing,
         }
     }
@@ -336,7 +341,7 @@ impl View {
 
 #[cfg(test)]
 mod tests {
-    use folkmoot_client::recipes::registry::{Health, Instance};
+    use folkmoot_client::recipes::registry::Instance;
     use proptest::prelude::*;
 
     use super::super::Catalog;
@@ -424,6 +429,36 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn r_22_losing_the_source_of_all_copies_changes_no_answer(
+            own in prop::collection::vec(prop::sample::select(vec![Health::Up, Health::Degraded, Health::Down]), 0..3),
+            copies in prop::collection::vec(prop::sample::select(vec![Health::Up, Health::Degraded, Health::Down]), 0..4),
+        ) {
+            let failover = failover(1);
+            let now = Instant::now();
+            let answer = |now| {
+                failover.update(now);
+                let view = failover.combined.view.borrow();
+                Vec::from_iter(view.entries().map(|entry| (entry.instance.addr(), entry.health())))
+            };
+            set(&failover, 0, &own);
+            set(&failover, 1, &copies);
+            let before = answer(now);
+
+            failover.sites[1].namespace.view.send_modify(|view| {
+                let mut instances = Vec::from_iter(view.entries().map(|entry| entry.instance.clone()));
+                instances.iter_mut().for_each(|instance| instance.make_last_resort("no source"));
+                view.replace(2, instances);
+            });
+            prop_assert_eq!(&answer(now), &before);
+            prop_assert_eq!(&answer(now + 2 * DELAY), &before);
+
+            // Any healthy instance is better, also beside them.
+            let west = &failover.sites[1].namespace.view;
+            west.send_modify(|view| view.apply(3, [Instance::new("api", "10.0.1.9:80").id("new")], &[]));
+            prop_assert_eq!(west.borrow().entries().filter(|entry| entry.health() == Health::Up).count(), 1);
+        }
+
         #[test]
         fn a_healthy_namespace_is_always_served_and_the_first_one_in_the_end(
             steps in prop::collection::vec(

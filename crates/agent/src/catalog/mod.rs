@@ -8,7 +8,6 @@ mod failover;
 mod follow;
 mod follower;
 pub(crate) mod nodes;
-mod spellings;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -177,6 +176,9 @@ pub(crate) struct Entry {
     /// Estimated size in a response.
     #[serde(skip)]
     bytes: usize,
+    /// Whether it is a last resort, and its service has no instance that is up.
+    #[serde(skip)]
+    is_needed: bool,
 }
 
 /// Returns the bytes that all but one of `checks` add to a response, in which each repeats the tags and the names.
@@ -200,7 +202,12 @@ impl Entry {
         let label_bytes: usize = labels.map(|label| STRING_BYTES + label.len()).sum();
 
         let bytes = INSTANCE_BYTES + name_bytes + label_bytes + repeated_bytes(&instance, checks.len());
-        Self { instance, index, create_index: index, ip, bytes }
+        Self { instance, index, create_index: index, ip, bytes, is_needed: false }
+    }
+
+    /// Returns the health that DNS, Consul's API and xDS serve.
+    pub fn health(&self) -> Health {
+        if self.is_needed { Health::Up } else { self.instance.health }
     }
 
     /// Returns whether Consul's API shows the instance. Some gateways also call `critical` ones, so a drain hides it.
@@ -255,6 +262,18 @@ impl Service {
         }
     }
 
+    /// Decides whether the last resorts count as healthy.
+    fn weigh_last_resorts(&mut self) {
+        let is_up = |entry: &Arc<Entry>| entry.instance.health == Health::Up && entry.instance.weight != 0;
+        let has_up = self.entries.iter().any(is_up);
+        for entry in &mut self.entries {
+            let is_needed = !has_up && entry.instance.is_last_resort();
+            if entry.is_needed != is_needed {
+                Arc::make_mut(entry).is_needed = is_needed;
+            }
+        }
+    }
+
     /// Returns whether both list the same instances, apart from their health and their checks.
     fn has_same_registrations(&self, other: &Self) -> bool {
         let is_same = |(old, new): (&Arc<Entry>, &Arc<Entry>)| {
@@ -303,7 +322,7 @@ pub struct View {
     empty_services: usize,
     /// Whether each service stands for a node.
     is_of_nodes: bool,
-    /// Whether the store has denied the last attempt to read these nodes. They then exist only through their instances.
+    /// Whether the store has denied the last attempt to read these nodes.
     pub(crate) is_denied: bool,
     /// Built for the first query after a change.
     nodes_of_instances: OnceLock<nodes::Nodes>,
@@ -486,6 +505,7 @@ impl View {
                 continue;
             }
 
+            service.weigh_last_resorts();
             service.entries.shrink_to_fit();
             service.generation = self.generation;
             service.xds_endpoints = OnceLock::new();

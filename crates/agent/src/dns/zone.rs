@@ -416,11 +416,12 @@ fn has_underscore(label: &str) -> bool {
 
 /// Returns whether an instance has Consul's status `warning`, which keeps it in DNS with another weight.
 fn has_warning(entry: &Entry) -> bool {
-    entry.instance.health == Health::Degraded && is_from_agent(&entry.instance)
+    let instance = &entry.instance;
+    instance.health == Health::Degraded && is_from_agent(instance) && !instance.is_last_resort()
 }
 
 fn served_health(entry: &Entry) -> Health {
-    if has_warning(entry) { Health::Up } else { entry.instance.health }
+    if has_warning(entry) { Health::Up } else { entry.health() }
 }
 
 fn served_weight(entry: &Entry) -> u32 {

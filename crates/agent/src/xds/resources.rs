@@ -109,7 +109,7 @@ fn targets(service: &Service) -> Vec<Target<'_>> {
 
     // A restarted instance has two records until the old lease expires. The healthiest counts, and then the newest.
     targets.sort_by_key(|&Target { ip, entry, site }| {
-        (ip, entry.instance.port, severity(entry.instance.health), site, Reverse(entry.index))
+        (ip, entry.instance.port, severity(entry.health()), site, Reverse(entry.index))
     });
     targets.dedup_by_key(|target| (target.ip, target.entry.instance.port));
     targets
@@ -121,12 +121,12 @@ fn targets(service: &Service) -> Vec<Target<'_>> {
 /// of endpoints, so each weight gets a locality of its own.
 fn localities(service: &Service) -> Vec<LocalityLbEndpoints> {
     let targets = targets(service);
-    let has_up = targets.iter().any(|target| target.entry.instance.health == Health::Up);
+    let has_up = targets.iter().any(|target| target.entry.health() == Health::Up);
     let weight_sum: u64 = targets.iter().map(|target| u64::from(target.entry.instance.weight)).sum();
     let weight_divisor = weight_sum.div_ceil(WEIGHT_SUM_MAX);
 
     // gRPC rejects an assignment whose priorities have a gap.
-    let tier_of = |target: &Target| (target.entry.instance.health == Health::Degraded && has_up, target.site);
+    let tier_of = |target: &Target| (target.entry.health() == Health::Degraded && has_up, target.site);
     let tiers: BTreeSet<_> = targets.iter().map(tier_of).collect();
 
     let mut localities = BTreeMap::new();

@@ -130,7 +130,7 @@ impl Read {
                 listed.map(Rows::of_entry).map(|rows| rows.catalog(self.service_of(&rows))),
             ),
             Format::Health { only_passing } => {
-                let selected = listed.filter(|entry| !only_passing || entry.instance.health == Health::Up);
+                let selected = listed.filter(|entry| !only_passing || entry.health() == Health::Up);
                 filtered(
                     predicate,
                     selected.map(|entry| {

@@ -11,7 +11,8 @@ use serde::Serialize;
 use serde_json::{Map, Value};
 
 use crate::catalog::Entry;
-use crate::definition::node::{AGENT_ALIVE, Meta};
+use crate::definition::MAINTENANCE_PREFIX;
+use crate::definition::node::{AGENT_ALIVE, Meta, NODE_MAINTENANCE};
 use crate::details::{
     CheckDetails, Details, Locality, NamedPort, TaggedAddress, is_from_agent, node_name, own_attributes,
 };
@@ -178,6 +179,7 @@ pub enum CheckList {
 /// Builds the rows of one instance and of its node. The record of a node has only the latter.
 pub struct Rows<'a> {
     instance: &'a Instance,
+    health: Health,
     details: Details,
     indexes: Indexes,
 }
@@ -185,13 +187,18 @@ pub struct Rows<'a> {
 impl<'a> Rows<'a> {
     pub fn of_entry(entry: &'a Entry) -> Self {
         let indexes = Indexes { create_index: entry.create_index, modify_index: entry.index };
-        Self { indexes, ..Self::of_local(&entry.instance) }
+        Self { indexes, health: entry.health(), ..Self::of_local(&entry.instance) }
     }
 
     /// Returns the rows of an instance that does not come from the view. The agent's own endpoints report the indexes
     /// as 0.
     pub fn of_local(instance: &'a Instance) -> Self {
-        Self { instance, details: Details::of(instance), indexes: Indexes::default() }
+        Self {
+            instance,
+            health: instance.health,
+            details: Details::of(instance),
+            indexes: Indexes::default(),
+        }
     }
 
     /// Returns whether the registration has stated an address.
@@ -295,13 +302,20 @@ impl<'a> Rows<'a> {
     /// Returns the registered checks, or one in their place. With those of the node, the worst is always the
     /// health of the instance.
     pub fn checks(&self, list: CheckList) -> Vec<Check<'a>> {
-        let Instance { checks, health, .. } = self.instance;
-        let is_explained = self.details.node.health_with(checks).unwrap_or(Health::Up) == *health;
+        let checks = &self.instance.checks;
+        let is_explained = self.details.node.health_with(checks).unwrap_or(Health::Up) == self.health;
         // As in Consul, an instance that was registered at an agent without checks shows none.
         if checks.is_empty() && is_explained && is_from_agent(self.instance) {
             return Vec::new();
         }
-        if list == CheckList::Abridged || checks.is_empty() || !is_explained {
+        // Fabio takes a check with one of these ids for the state of the whole node, or of another instance.
+        let own_maintenance = maintenance_check(&local_id(self.instance)).id;
+        let speaks_for_others = checks.iter().any(|CheckStatus { id, .. }| {
+            id == AGENT_ALIVE
+                || id == NODE_MAINTENANCE
+                || (id.starts_with(MAINTENANCE_PREFIX) && *id != own_maintenance)
+        });
+        if list == CheckList::Abridged || checks.is_empty() || !is_explained || speaks_for_others {
             return vec![self.summary_check()];
         }
 
@@ -312,7 +326,7 @@ impl<'a> Rows<'a> {
     /// Returns a check that stands for the health in the record.
     pub fn summary_check(&self) -> Check<'a> {
         let id = local_id(self.instance);
-        let status = self.instance.health;
+        let status = self.health;
         if status == Health::Maintenance {
             return self.check(maintenance_check(&id), CheckDetails::of_maintenance(""));
         }
