@@ -179,6 +179,11 @@ impl Details {
     pub fn of(instance: &Instance) -> Self {
         let parsed = instance.attrs.get(ATTRIBUTE).and_then(|json| serde_json::from_str(json).ok());
         let mut details: Self = parsed.unwrap_or_default();
+        // Its host stands for its node, about which it can say nothing more.
+        if !is_from_agent(instance) {
+            details.node_address = None;
+            details.node = NodeDetails::default();
+        }
         // A response repeats this address several times.
         details.node_address.take_if(|address| address.len() > HOST_BYTES_MAX);
         // Each check repeats the name of the node.

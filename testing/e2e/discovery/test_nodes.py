@@ -1,5 +1,6 @@
 """Nodes: their records, checks and maintenance, outside nodes, and their names in DNS."""
 
+import itertools
 import json
 import random
 import subprocess
@@ -222,17 +223,13 @@ def test_an_agent_without_the_right_to_nodes_goes_on_and_reports_it(stage):
     stage.start_agent()
 
     stage.register(Name="web", Port=80)
+    assert stage.addresses("web") == ["127.0.0.1"]
     put(stage, "agent/maintenance?enable=true")
-    assert checks(stage, "n1")["_node_maintenance"] == "critical"
-    assert stage.dig("n1.node.folkmoot", "+short").split() == ["127.0.0.1"]
+    [row] = stage.api("/v1/health/service/web").body
+    assert {check["CheckID"]: check["Status"] for check in row["Checks"]}["_node_maintenance"] == "critical"
     assert stage.api("/v1/catalog/register", outside("db")).status == 403
     until(lambda: stage.metric("node_unpublished_since_seconds"))
     until(lambda: "--register default.nodes" in stage.log("agent"))
-
-    stage.client[-1] = "--user=root:secret"
-    _, port = start_second_agent(stage)
-    for action in ["register", "deregister"]:
-        assert request(port, f"/v1/catalog/{action}", outside("n1")).status == 409
 
 
 def test_maintenance_outlasts_a_damaged_file(stage):
@@ -291,9 +288,48 @@ def test_records_of_other_writers_appear_on_a_node_and_cannot_describe_another(s
     stage.start_agent()
     put(stage, "catalog/register", outside("db"))
 
-    assert names(stage) == ["10.0.0.1", "db", "n1", "old"]
-    assert [member["Addr"] for member in stage.api("/v1/agent/members").body] == ["127.0.0.1", "10.0.0.2"]
+    assert names(stage) == ["10.0.0.1", "db", "n1"]
+    assert [member["Addr"] for member in stage.api("/v1/agent/members").body] == ["127.0.0.1"]
     assert len(stage.api("/v1/catalog/node/10.0.0.1").body["Services"]) == 2
+    for action in ["register", "deregister"]:
+        assert stage.api(f"/v1/catalog/{action}", outside("n1")).status == 409
+
+
+def test_an_instance_defines_no_node_whatever_its_record_states(stage):
+    lease = int(stage.cli("lease", "grant", "600").split()[1], 16)
+    dead = {"id": "serfHealth", "name": "dead", "status": "DOWN"}
+    stage.start_agent()
+
+    for number, (is_named, is_outside, is_leased) in enumerate(itertools.product([True, False], repeat=3)):
+        node = f"db{number}"
+        stated = {"is_outside": is_outside, "checks": [{"state": dead, "details": {"kind": ""}}]}
+        details = json.dumps({"node_address": "10.6.6.6", "node": stated})
+        metadata = {"node": node * is_named, "health": "DOWN", "checks": [dead], "attrs": {"consul-details": details}}
+        record = {"Addr": "10.6.6.6:80" if is_named else f"{node}:80", "Metadata": metadata}
+        stage.store.put(f"services/default/blog/blog@{node}", json.dumps(record), lease=lease * is_leased)
+        stage.api("/v1/catalog/service/blog?consistent")
+        put(stage, "catalog/deregister", {"Node": node, "CheckID": "unknown"})
+
+        assert "10.6.6.6" not in stage.dig(f"{node}.node.folkmoot") + json.dumps(stage.api("/v1/catalog/nodes").body)
+        assert "serfHealth" not in [check["CheckID"] for check in stage.api("/v1/health/state/critical").body]
+        put(stage, "catalog/register", outside(node, SkipNodeUpdate=True))
+        assert stage.dig(f"{node}.node.folkmoot", "+short").split() == ["10.0.0.9"]
+
+
+@pytest.mark.parametrize("flags", [[], ["--on-demand"]])
+def test_r_23_an_agent_refuses_a_second_spelling(stage, flags):
+    stage.store.put("services/default/pay/1", json.dumps({"Addr": "10.0.0.1:80"}))
+    stage.start_agent(*flags)
+
+    refusals = [stage.api("/v1/agent/service/register", {"Name": "Pay", "Port": 80})]
+    if not flags:
+        refusals.append(stage.api("/v1/catalog/register", outside("db", Service={"Service": "PAY"})))
+    for refusal in refusals:
+        assert refusal.status == 409 and 'registered="pay"' in refusal.body
+    assert stage.api("/v1/agent/services").body == {}
+
+    stage.register(Name="pay", Port=80)
+    until(lambda: stage.addresses("pay") == ["10.0.0.1", "127.0.0.1"])
 
 
 def test_an_agent_on_demand_reads_single_nodes(stage):

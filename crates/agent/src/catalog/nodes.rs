@@ -1,7 +1,8 @@
 //! The nodes of a namespace (decision 72). Performs no I/O.
 //!
 //! Their records are instances in the namespace `NAME.nodes`, where each node is a service. So they have the views, the
-//! cache, the limits and the leases of the registry. A node without a record exists through its instances.
+//! cache, the limits and the leases of the registry. Only such a record describes a node, because the permission to
+//! register a service must not. The instance of an SDK adds its host as a node, whose name is its address.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,7 +10,7 @@ use std::sync::Arc;
 use folkmoot_client::recipes::registry::{Health, Instance};
 
 use super::{Entry, Service, View};
-use crate::details::{Details, NodeDetails, node_name};
+use crate::details::{Details, NodeDetails, is_from_agent, node_name};
 
 /// Appended to a namespace, it gives the namespace of its nodes.
 pub const SUFFIX: &str = ".nodes";
@@ -32,13 +33,13 @@ pub fn record(name: &str, address: &str, node: &NodeDetails) -> Instance {
     record
 }
 
-/// Returns the nodes that have one of these records, or a listed instance of one of these services.
+/// Returns the nodes that have one of these records, and the hosts of these services' instances that name no node.
 pub fn collect<'a>(
     records: &'a [Arc<Service>],
     services: impl IntoIterator<Item = &'a Arc<Service>>,
 ) -> Nodes {
-    let instances =
-        services.into_iter().flat_map(|service| &service.entries).filter(|entry| entry.is_listed());
+    let entries = services.into_iter().flat_map(|service| &service.entries);
+    let instances = entries.filter(|entry| entry.is_listed() && !is_from_agent(&entry.instance));
     let mut nodes = Nodes::new();
     for entry in records.iter().filter_map(|service| service.node_record()).chain(instances) {
         nodes.entry(node_name(&entry.instance).to_ascii_lowercase()).or_insert_with(|| entry.clone());
@@ -55,7 +56,7 @@ impl Service {
 }
 
 impl View {
-    /// Returns a listed instance on a node, whose name is in lower case.
+    /// Returns a listed instance that names no node and has this host, which is in lower case.
     pub(crate) fn instance_on(&self, node: &str) -> Option<&Arc<Entry>> {
         self.nodes_of_instances.get_or_init(|| collect(&[], self.services.values())).get(node)
     }

@@ -43,7 +43,7 @@ pub fn answer(
     ResponseCode::NoError
 }
 
-/// Returns the record of a node, or else one of its instances.
+/// Returns the record of a node, or else an instance whose host has that name.
 fn find(
     namespace: &Namespace,
     name: &str,

@@ -20,7 +20,7 @@ use super::nesting::{is_conflict, nest};
 use crate::catalog::nodes::{self, AGENT_RECORD, OUTSIDE_RECORD};
 use crate::catalog::{Namespace, View};
 use crate::definition::outside::{Change, Request};
-use crate::details::{Details, is_from_agent};
+use crate::details::Details;
 use crate::error::{Error, Result};
 use crate::local::{Authorize, local_id, record_id};
 use crate::metrics::REFUSED_REGISTRATIONS;
@@ -150,6 +150,11 @@ impl Writer<'_> {
         }
 
         node.apply(&request.change, self.authorize)?;
+        if let Change::Register(new) = &request.change
+            && let Some(service) = &new.service
+        {
+            self.services.view.borrow().check_spelling(&service.instance.service)?;
+        }
         let (new, bytes) = self.records(&node)?;
         if is_registration {
             self.admit(&name, bytes)?;
@@ -217,14 +222,7 @@ impl Writer<'_> {
             self.require_complete_view(&name).await?;
         }
 
-        let (mut candidates, of_agent) = self.search_view(&name);
-        // An agent has no record if it is old or lacks the permission.
-        if !stored.has_agent
-            && let Some(key) = of_agent
-        {
-            stored.has_agent = self.get(&[key]).await?.iter().flatten().any(|kv| kv.lease != 0);
-        }
-
+        let mut candidates = self.search_view(&name);
         let named = registration
             .and_then(|new| new.service.as_ref())
             .map(|new| (&new.instance.id, &new.instance.service));
@@ -254,23 +252,15 @@ impl Writer<'_> {
         Ok(())
     }
 
-    /// Returns the outside instances of a node in the view, and the key of one that an agent has registered.
-    fn search_view(&self, name: &str) -> (Candidates, Option<String>) {
+    /// Returns the outside instances of a node in the view.
+    fn search_view(&self, name: &str) -> Candidates {
         let view = self.services.view.borrow();
         let instances = view.entries().map(|entry| &entry.instance);
-        let on_node = instances.filter(|one| one.node.eq_ignore_ascii_case(name) && is_from_agent(one));
-
-        let mut candidates = Candidates::new();
-        let mut of_agent = None;
-        for instance in on_node {
-            let key = key(self.services, &instance.service, &instance.id);
-            if !Details::of(instance).node.is_outside {
-                of_agent = Some(key);
-            } else if candidates.len() <= CANDIDATES_MAX {
-                candidates.insert(key, local_id(instance).into_owned());
-            }
-        }
-        (candidates, of_agent)
+        let on_node =
+            instances.filter(|one| one.node.eq_ignore_ascii_case(name) && Details::of(one).node.is_outside);
+        let candidate =
+            |one: &Instance| (key(self.services, &one.service, &one.id), local_id(one).into_owned());
+        on_node.take(CANDIDATES_MAX + 1).map(candidate).collect()
     }
 
     /// Adds the instances with these keys and ids, except those that a process has taken over.
@@ -304,6 +294,10 @@ impl Writer<'_> {
         let instances =
             node.services.iter().map(|(id, service)| encode(self.services, node.record(id, service)));
         let mut records = instances.collect::<Result<Records>>()?;
+
+        if node.is_recovered {
+            return Ok((records, 0));
+        }
 
         let listed: BTreeMap<_, _> = node.services.iter().map(|(id, service)| (id, service.name())).collect();
         let own = nodes::record(&node.name, &node.address, &node.details)

@@ -15,6 +15,8 @@ pub struct Node {
     /// Empty if the node does not exist.
     pub address: String,
     pub details: NodeDetails,
+    /// Whether the address and the details come from an instance. They then don't become the node's record.
+    pub is_recovered: bool,
     /// By their id on the node.
     pub services: BTreeMap<String, Service>,
 }
@@ -47,6 +49,7 @@ impl Node {
     pub fn recover_from(&mut self, record: &Instance) {
         if self.address.is_empty() && record.node.eq_ignore_ascii_case(&self.name) {
             let details = Details::of(record);
+            self.is_recovered = true;
             self.name.clone_from(&record.node);
             self.address = details.address_of_node(record).into();
             self.details = NodeDetails { is_outside: true, ..details.node };
@@ -65,6 +68,10 @@ impl Node {
     }
 
     fn register(&mut self, new: &Registration, authorize: Authorize) -> Result<()> {
+        if std::mem::take(&mut self.is_recovered) {
+            self.address.clear();
+            self.details = NodeDetails::default();
+        }
         if !new.skips_node || self.address.is_empty() {
             self.address.clone_from(&new.address);
             self.details =
