@@ -115,7 +115,9 @@ pub fn each_range(
     visit: &mut dyn FnMut(&pb::RangeRequest, &mut pb::RangeResponse),
 ) {
     match (request, reply) {
-        (Request::Range(range), Reply::Range(response)) => visit(range, response),
+        (Request::Range(range) | Request::RangeStream(range), Reply::Range(response)) => {
+            visit(range, response)
+        }
         (Request::Txn(txn), Reply::Txn(response)) => each_range_in_txn(txn, response, visit),
         _ => {}
     }
