@@ -1,12 +1,15 @@
 //! Requests to the Kubernetes API server, for the chart's jobs and for links.
 //!
 //! This crate knows no resource types. Every response is bounded in size and time, and the token and the CA file are
-//! read again when they change.
+//! read again when they change. After a response with `Retry-After`, no request is sent until that time has passed.
 
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use reqwest::header::CONTENT_TYPE;
+use jiff::Timestamp;
+use jiff::fmt::rfc2822::DateTimeParser;
+use parking_lot::Mutex;
+use reqwest::header::{CONTENT_TYPE, RETRY_AFTER};
 pub use reqwest::{Method, StatusCode};
 use reqwest::{RequestBuilder, Response, Url};
 use serde::de::DeserializeOwned;
@@ -20,14 +23,19 @@ const WATCH_TIME: Duration = Duration::from_secs(30);
 const RESPONSE_BYTES_MAX: usize = 32 << 20;
 /// Limit of the server's explanation in an error.
 const REASON_CHARS_MAX: usize = 300;
+/// Bounds of the pause that a server can ask for. The first also applies to a 429 without `Retry-After`.
+const RETRY_AFTER_MIN: Duration = Duration::from_secs(1);
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(300);
 
 /// A failed request, or an unusable setting.
-#[derive(Debug, thiserror::Error)]
+#[derive(Clone, Debug, thiserror::Error)]
 #[error("{message}")]
 pub struct Error {
     /// The status with which the server has rejected the request; `None` for any other failure.
     pub status: Option<StatusCode>,
     message: String,
+    /// The time before which the server wants no further request.
+    retry_at: Option<Instant>,
 }
 
 /// The result of a request.
@@ -35,7 +43,13 @@ pub type Result<T> = std::result::Result<T, Error>;
 
 impl Error {
     fn new(message: impl Into<String>) -> Self {
-        Self { status: None, message: message.into() }
+        Self { status: None, message: message.into(), retry_at: None }
+    }
+
+    /// Returns how long to wait before the next request, if the server has only rejected this one for its load.
+    pub fn throttled_for(&self) -> Option<Duration> {
+        let retry_at = self.retry_at.filter(|_| self.status == Some(StatusCode::TOO_MANY_REQUESTS))?;
+        Some(retry_at.saturating_duration_since(Instant::now()))
     }
 
     /// Includes the causes, because the errors of `reqwest` only name the URL.
@@ -83,6 +97,8 @@ pub struct Api {
     http: reqwest::Client,
     url: Url,
     token_file: Option<PathBuf>,
+    /// The rejection with the latest `retry_at`. Until then, each request fails with it.
+    rejection: Mutex<Option<Error>>,
 }
 
 impl Api {
@@ -114,7 +130,7 @@ impl Api {
             .redirect(reqwest::redirect::Policy::none())
             .build()
             .map_err(Error::with_causes)?;
-        Ok(Self { http, url, token_file: access.token_file.clone() })
+        Ok(Self { http, url, token_file: access.token_file.clone(), rejection: Mutex::new(None) })
     }
 
     /// Reads an object or a list. `path` is such as `api/v1/namespaces/shop/services`.
@@ -122,7 +138,7 @@ impl Api {
     /// # Errors
     /// The server is unreachable or rejects the request, or its response is invalid or too large.
     pub async fn get<T: DeserializeOwned>(&self, path: &str, query: &[(&str, &str)]) -> Result<T> {
-        let response = send(self.request(Method::GET, path, query)?.timeout(TIMEOUT), path).await?;
+        let response = self.send(self.request(Method::GET, path, query)?.timeout(TIMEOUT), path).await?;
         parse(&read_body(response).await?)
     }
 
@@ -135,7 +151,7 @@ impl Api {
         if let Some(body) = body {
             request = request.header(CONTENT_TYPE, "application/json").body(body.to_string());
         }
-        parse(&read_body(send(request, path).await?).await?)
+        parse(&read_body(self.send(request, path).await?).await?)
     }
 
     /// Watches a list from a resource version, with bookmarks. The watch ends after about 30 s.
@@ -152,7 +168,7 @@ impl Api {
             ("timeoutSeconds", &seconds),
         ];
         let request = self.request(Method::GET, path, &query)?.timeout(WATCH_TIME + TIMEOUT);
-        Ok(Watch { response: send(request, path).await?, buffer: Vec::new(), searched: 0 })
+        Ok(Watch { response: self.send(request, path).await?, buffer: Vec::new(), searched: 0 })
     }
 
     /// Requests any URL without credentials, such as a pod's probe. Returns the status and the body.
@@ -177,6 +193,38 @@ impl Api {
             Some(file) => request.bearer_auth(read_trimmed(file)?),
             None => request,
         })
+    }
+
+    /// Sends a request, and fails unless it succeeds.
+    async fn send(&self, request: RequestBuilder, path: &str) -> Result<Response> {
+        let rejection = self.rejection.lock().clone();
+        if let Some(error) = rejection.filter(|error| error.retry_at > Some(Instant::now())) {
+            return Err(error);
+        }
+
+        let response = request.send().await.map_err(|error| Error::with_causes(error.without_url()))?;
+        let status = response.status();
+        if status.is_success() {
+            return Ok(response);
+        }
+        let header = response.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok());
+        let retry_at = retry_after(status, header, Timestamp::now()).map(|pause| Instant::now() + pause);
+
+        #[derive(Default, serde::Deserialize)]
+        struct Status {
+            message: String,
+        }
+        let explanation: Status = parse(&read_body(response).await?).unwrap_or_default();
+        let reason: String = explanation.message.chars().take(REASON_CHARS_MAX).collect();
+        let code = status.as_u16();
+        let message = format!("API server rejected a request; status={code} reason={reason:?} path={path}");
+        let error = Error { status: Some(status), message, retry_at };
+
+        let mut rejection = self.rejection.lock();
+        if retry_at > rejection.as_ref().and_then(|earlier| earlier.retry_at) {
+            *rejection = Some(error.clone());
+        }
+        Err(error)
     }
 }
 
@@ -209,23 +257,21 @@ impl Watch {
     }
 }
 
-/// Sends a request, and fails unless it succeeds.
-async fn send(request: RequestBuilder, path: &str) -> Result<Response> {
-    let response = request.send().await.map_err(|error| Error::with_causes(error.without_url()))?;
-    let status = response.status();
-    if status.is_success() {
-        return Ok(response);
-    }
-
-    #[derive(Default, serde::Deserialize)]
-    struct Status {
-        message: String,
-    }
-    let explanation: Status = parse(&read_body(response).await?).unwrap_or_default();
-    let reason: String = explanation.message.chars().take(REASON_CHARS_MAX).collect();
-    let code = status.as_u16();
-    let message = format!("API server rejected a request; status={code} reason={reason:?} path={path}");
-    Err(Error { status: Some(status), message })
+/// Returns the pause that a rejection asks for. `Retry-After` has seconds or a date (RFC 9110, section 10.2.3).
+fn retry_after(status: StatusCode, header: Option<&str>, now: Timestamp) -> Option<Duration> {
+    let parse = |text: &str| match text.parse() {
+        Ok(seconds) => Some(Duration::from_secs(seconds)),
+        Err(_) => {
+            let date = DateTimeParser::new().parse_timestamp(text).ok()?;
+            Some(Duration::try_from(date.duration_since(now)).unwrap_or_default())
+        }
+    };
+    let pause = match status {
+        StatusCode::TOO_MANY_REQUESTS => header.and_then(parse).unwrap_or_default(),
+        _ if status.is_server_error() => header.and_then(parse)?,
+        _ => return None,
+    };
+    Some(pause.clamp(RETRY_AFTER_MIN, RETRY_AFTER_MAX))
 }
 
 async fn read_body(mut response: Response) -> Result<Vec<u8>> {
@@ -255,4 +301,27 @@ fn read_trimmed(path: &Path) -> Result<String> {
         Error::new(format!("cannot read a file of the service account: {error}; path={}", path.display()))
     })?;
     Ok(text.trim().to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn retry_after_has_seconds_or_a_date_and_is_bounded() {
+        let now = "2026-01-01T00:00:00Z".parse().unwrap();
+        for (status, header, seconds) in [
+            (429, Some("7"), Some(7)),
+            (503, Some("Thu, 01 Jan 2026 00:00:09 GMT"), Some(9)),
+            (429, Some("Wed, 31 Dec 2025 00:00:00 GMT"), Some(1)),
+            (429, Some("18446744073709551615"), Some(300)),
+            (429, Some("soon"), Some(1)),
+            (429, None, Some(1)),
+            (503, None, None),
+            (403, Some("7"), None),
+        ] {
+            let pause = retry_after(StatusCode::from_u16(status).unwrap(), header, now);
+            assert_eq!(pause, seconds.map(Duration::from_secs), "{status} {header:?}");
+        }
+    }
 }
