@@ -4,7 +4,7 @@
 # schema's rules for `op` and `ctl` from this table.
 arguments:
   op:
-    hello: {endpoints: any, folder: any, tls: any, ttl: seconds, user: text, password: text, password_command: text, lazy: flag}
+    hello: {endpoints: any, folder: any, tls: any, ttl: seconds, user: text, password: text, password_command: text, environment: text, lazy: flag}
     kv.put: {key: text!, value: text!, lease: text, prev: flag}
     kv.get: {key: text, prefix: text, limit: integer, revision: saved_integer, serializable: flag}
     kv.delete: {key: text, prefix: text}

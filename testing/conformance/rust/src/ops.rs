@@ -474,7 +474,7 @@ fn labels(a: Args<'_>) -> impl Iterator<Item = (&String, &str)> {
 
 async fn hello(actor: &Actor, a: Args<'_>) -> OpResult {
     let endpoints = a.list("endpoints").iter().filter_map(Value::as_str);
-    let mut builder = Client::builder().endpoints(endpoints);
+    let mut builder = Client::builder().endpoints(endpoints).environment(a.text("environment"));
     if !a.text("password_command").is_empty() {
         builder = builder.auth_command(a.text("user"), a.text("password_command"));
     } else if !a.text("user").is_empty() {
