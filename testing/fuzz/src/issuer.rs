@@ -56,7 +56,7 @@ pub fn issuer_token(data: &[u8]) {
     let header: Value = serde_json::from_slice(header).unwrap();
     let claims: Value = serde_json::from_slice(claims).unwrap();
     assert!(keys.contains(&subject.key));
-    assert_eq!(header["alg"], "EdDSA");
+    assert!(header["alg"] == "EdDSA" || header["alg"] == "Ed25519");
     assert_eq!(claims["iss"], "i");
     assert!(claims["aud"] == "a" || claims["aud"].as_array().unwrap().contains(&json!("a")));
     assert!(folkmoot_oidc::claims::seconds(&claims["exp"]).unwrap() > NOW as f64);
