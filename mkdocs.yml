@@ -84,6 +84,7 @@ nav:
           - TLS, authentication and audit log: guides/security.md
           - Roles and permissions: guides/permissions.md
           - API tokens: guides/tokens.md
+          - Take access away: guides/revoking.md
           - Logins for pods and CI: guides/logins.md
           - Single sign-on: guides/single-sign-on.md
           - Identity providers: guides/providers.md

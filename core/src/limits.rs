@@ -86,6 +86,9 @@ pub const TIME_BETWEEN_FLUSHES: Duration = Duration::from_secs(60);
 
 /// Largest number of leases revoked by one log entry.
 pub const LEASE_REVOKE_IDS_MAX: usize = 4_096;
+/// Seconds for which a lease outlasts the revocation of its API token. It is the SDKs' default TTL, so a holder with that
+/// TTL gives its lock up before the store does.
+pub const REVOKED_LEASE_TTL: i64 = 15;
 /// Time in which a keepalive still saves a bound lease whose connection has closed.
 pub const BOUND_LEASE_GRACE: Duration = Duration::from_secs(1);
 /// Largest number of leases that one keepalive stream binds in its lifetime. Further ones have only their TTL.

@@ -3,6 +3,8 @@
 use std::num::NonZeroU64;
 use std::sync::Arc;
 
+use bytes::Bytes;
+
 use crate::cluster::{Alarm, Member};
 use crate::lease::LeaseKeys;
 use crate::mvcc::{LazyDeleteRange, LazyTxn, PutResponse};
@@ -86,6 +88,13 @@ pub enum Reply {
         /// Current revision.
         revision: i64,
     },
+    /// Reply to [`crate::node::Input::HeldLeases`].
+    HeldLeases {
+        /// The selected leases of this page, in order of ids. A page may be empty without being the last.
+        leases: Vec<HeldLease>,
+        /// The id after which the next page begins; `None` on the last page.
+        next: Option<LeaseId>,
+    },
     /// Reply to [`crate::node::Input::TransferLeader`] and [`crate::node::Input::StepDown`].
     Transferred,
     /// Reply to [`crate::command::Kind::MemberAdd`], `MemberRemove`, `MemberUpdate` and `MemberPromote`: the members
@@ -98,6 +107,21 @@ impl Reply {
     pub(crate) fn is_about_cluster(&self) -> bool {
         matches!(self, Self::Alarm { .. } | Self::Members(_) | Self::Transferred | Self::Done { .. })
     }
+}
+
+/// A lease with keys, and its holder.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct HeldLease {
+    /// Id of the lease.
+    pub id: LeaseId,
+    /// Granted time to live in seconds.
+    pub ttl: i64,
+    /// The user that has granted it, or last renewed it at this member; `None` if the member doesn't know.
+    pub holder: Option<Arc<str>>,
+    /// The smallest attached key.
+    pub first_key: Bytes,
+    /// Number of attached keys.
+    pub key_count: usize,
 }
 
 /// Identifies an acknowledged keepalive without clocks, whose comparison would depend on the delays between members.

@@ -39,7 +39,7 @@ id_u64! {
 
 /// Id of one client of an SDK: a hash of the secret that it sends with its requests. Unlike its user, this stays the
 /// same when its credentials change. No response contains it.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct ClientId(NonZeroU64);
 
 impl ClientId {

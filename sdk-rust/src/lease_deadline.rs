@@ -76,6 +76,12 @@ const MARGIN_MIN: Duration = Duration::from_millis(200);
 const MARGIN_DIVISOR: u32 = 50;
 /// A session is suspended if its keepalive stream is down for longer.
 const DOWN_MAX: Duration = Duration::from_secs(1);
+/// Part of the store's refusal of a revoked API token.
+const TOKEN_REVOKED: &str = "the API token is unknown or revoked";
+/// The store ends a longer lease this long after the revocation of its API token.
+const REVOKED_LEASE_TTL: Duration = Duration::from_secs(15);
+/// What is left of that time once the client has found out, with a margin.
+const AFTER_REVOCATION: Duration = Duration::from_secs(10);
 
 /// Returns the deadline of a lease that was renewed at `sent`, with a safety margin for clock drift.
 fn deadline_after(sent: BootInstant, ttl: Duration) -> BootInstant {
@@ -162,8 +168,13 @@ impl LeaseDeadline {
         self.tick(now);
     }
 
-    /// Records why the store has refused the keepalive stream, which explains an expiry.
-    pub fn refused(&self, reason: &str) {
+    /// Records why the store has refused the keepalive stream, which explains an expiry. A revoked API token also
+    /// brings the deadline forward, until the next acknowledgement (S-18).
+    pub fn refused(&self, reason: &str, now: BootInstant) {
+        if reason.contains(TOKEN_REVOKED) && self.ttl > REVOKED_LEASE_TTL {
+            let mut times = self.times.lock();
+            times.deadline = times.deadline.min(now + AFTER_REVOCATION);
+        }
         *self.refusal.lock() = Some(reason.to_owned());
     }
 
@@ -336,6 +347,20 @@ mod tests {
         assert_eq!(deadline.instant(), at(13_800), "counted from the request, not from the response");
         let long = LeaseDeadline::new(7, Duration::from_secs(100), at(0));
         assert_eq!(long.instant(), at(98_000), "the margin is 2 % of a long TTL");
+    }
+
+    #[test]
+    fn s_18_only_a_revoked_token_shortens_a_long_deadline_and_only_until_the_next_acknowledgement() {
+        let long = LeaseDeadline::new(7, Duration::from_secs(100), at(0));
+        long.refused("permission denied", at(1_000));
+        assert_eq!(long.instant(), at(98_000));
+
+        long.refused(TOKEN_REVOKED, at(2_000));
+        long.refused(TOKEN_REVOKED, at(3_000));
+        assert_eq!(long.instant(), at(12_000));
+
+        long.acknowledged(at(4_000), 100, at(4_100));
+        assert_eq!(long.instant(), at(102_000));
     }
 
     #[test]

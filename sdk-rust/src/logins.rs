@@ -72,7 +72,21 @@ impl Logins<'_> {
         Ok(response.tokens)
     }
 
-    /// Deletes an API token, and ends its logins and their streams. Needs the role `root`.
+    /// Returns what outlasts the removal of `user`, or of its password. With `only_denied`, lists just the leases that
+    /// their holder may no longer renew, and an empty `user` stands for all. Needs the role `root`.
+    pub async fn remaining_access(
+        self,
+        user: &str,
+        only_denied: bool,
+    ) -> Result<pb::RemainingAccessResponse> {
+        let message = pb::RemainingAccessRequest { user: user.into(), only_denied };
+        let rpc =
+            |channel, request| async move { LoginsClient::new(channel).remaining_access(request).await };
+        self.client.connections()?.unary(CallOptions::read(), message, rpc).await
+    }
+
+    /// Deletes an API token, and ends its logins and their streams. Its leases end within 15 s, unless a valid login
+    /// renews them. Needs the role `root`.
     ///
     /// # Errors
     /// `NotFound` if no token has this name.

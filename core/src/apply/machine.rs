@@ -40,14 +40,16 @@ pub enum Effect {
     Events(Arc<EventBatch>),
     /// The compacted revision advanced.
     Compacted(i64),
-    /// A lease was granted.
-    LeaseGranted(LeaseId),
+    /// This caller has granted a lease.
+    LeaseGranted(LeaseId, Caller),
     /// The checkpoint of a lease was stored or cleared.
     LeaseCheckpointed(LeaseId),
     /// A lease ended.
     LeaseRevoked(LeaseId),
     /// Users, roles or permissions changed, or a login was revoked.
     AuthChanged,
+    /// The user of an API token was deleted.
+    TokenRevoked(Arc<str>),
     /// Members, alarms or the cluster version changed.
     ClusterChanged,
     /// An alarm was deactivated.
@@ -510,7 +512,7 @@ impl Machine {
         }
 
         self.write_lease(id);
-        effects.push(Effect::LeaseGranted(id));
+        effects.push(Effect::LeaseGranted(id, caller.clone()));
         Ok(Reply::LeaseGrant { id, ttl, revision: self.store.revision() })
     }
 

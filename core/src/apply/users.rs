@@ -68,6 +68,11 @@ impl Machine {
             self.set_auth(next);
             effects.push(Effect::AuthChanged);
         }
+        if let Change::DeleteUser { name } = change
+            && name.starts_with(auth::TOKEN_USER_PREFIX)
+        {
+            effects.push(Effect::TokenRevoked(name.as_str().into()));
+        }
         Ok(Reply::Auth { revision: self.store.revision() })
     }
 

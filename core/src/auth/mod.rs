@@ -45,6 +45,8 @@ pub use state::{Auth, PasswordHash, Permission, Role, User, permission_type};
 
 /// Name of the user, and of the role, that may do everything.
 pub const ROOT: &str = "root";
+/// Begins the name of an API token's user.
+pub const TOKEN_USER_PREFIX: &str = "token:";
 
 /// The sender of a request. Permissions are checked against it.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]

@@ -152,6 +152,17 @@ impl Primary {
         self.by_id.insert(id, Deadline { expires, location, renewal: None });
     }
 
+    /// Like [`Self::set`], but keeps the id of the newest renewal. An expired lease stays expired.
+    fn move_to(&mut self, now: Instant64, id: LeaseId, expires: Instant64) {
+        if self.is_expiring(id) {
+            return;
+        }
+        let renewal = self.by_id.get(&id).and_then(|deadline| deadline.renewal);
+        self.wheel.advance(now);
+        self.set(id, expires);
+        self.by_id.get_mut(&id).expect("was just set").renewal = renewal;
+    }
+
     fn fill(&mut self, leases: &Leases) {
         let Fill::After(after) = self.fill else { return };
         let mut last = None;
@@ -237,6 +248,24 @@ impl Deadlines {
         primary.wheel.advance(now);
         primary.set(id, now.after(seconds(ttl)));
         RenewOutcome::Renewed { ttl, clear_checkpoint: lease.remaining_ttl > 0 }
+    }
+
+    /// Lets a lease expire in at most `ttl` seconds, unless it is renewed.
+    pub fn shorten(&mut self, now: Instant64, id: LeaseId, lease: &Lease, ttl: i64) {
+        let Some(primary) = &mut self.primary else { return };
+        let latest = now.after(seconds(ttl.max(primary.min_ttl)));
+        if primary.expires(id, lease) > latest {
+            primary.move_to(now, id, latest);
+        }
+    }
+
+    /// Gives a lease its full time to live again, if it has at most `ttl` seconds left.
+    pub fn undo_shortening(&mut self, now: Instant64, id: LeaseId, lease: &Lease, ttl: i64) {
+        let Some(primary) = &mut self.primary else { return };
+        let expires = primary.expires(id, lease);
+        if now < expires && expires <= now.after(seconds(ttl.max(primary.min_ttl))) {
+            primary.move_to(now, id, now.after(seconds(lease.granted_ttl.max(primary.min_ttl))));
+        }
     }
 
     /// Records the id of the renewal that [`Self::renew`] has just made.

@@ -194,7 +194,7 @@ impl Leases {
     }
 
     /// Iterates over the leases with ids above `after`, ascending; over all leases for `None`.
-    pub(super) fn iter_after(&self, after: Option<LeaseId>) -> impl Iterator<Item = (LeaseId, &Lease)> {
+    pub(crate) fn iter_after(&self, after: Option<LeaseId>) -> impl Iterator<Item = (LeaseId, &Lease)> {
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);
         self.by_id.range((from, Bound::Unbounded)).map(|(id, lease)| (*id, lease))
     }

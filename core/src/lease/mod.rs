@@ -3,7 +3,7 @@
 //! [`Leases`] are equal on every member and changed only by applying log entries. They do not depend on time, so a
 //! member can replay the log at any speed. [`Deadlines`] exist only in the leader's memory. Each new leader restarts
 //! the countdown from the full TTL, or from the time left at the last checkpoint, so a lease may expire late but never
-//! early. Only a lease that its client has bound to a connection can end before its TTL.
+//! early. A lease ends before its TTL only if its client has bound it to a connection, or its API token is revoked.
 //!
 //! This module does not delete keys (it returns the keys of a lease, and [`crate::apply`] deletes them), does not
 //! propose log entries, and does not read a clock.

@@ -141,14 +141,20 @@ impl Node {
                     out.push(Output::Events(batch));
                 }
                 Effect::Compacted(revision) => out.push(Output::Compacted { revision }),
-                Effect::LeaseGranted(id) => {
+                Effect::LeaseGranted(id, caller) => {
+                    self.granted_by(id, &caller);
                     if let Some(lease) = self.machine.leases().get(id) {
                         self.lessor.deadlines.granted(self.lease_time(), id, lease.granted_ttl);
                     }
                 }
-                Effect::LeaseCheckpointed(id) => self.checkpointed(id),
+                Effect::LeaseCheckpointed(id) => {
+                    self.follow_shortening(id);
+                    self.checkpointed(id);
+                }
+                Effect::TokenRevoked(user) => self.lessor.holders.token_revoked(user),
                 Effect::LeaseRevoked(id) => {
                     self.lessor.deadlines.revoked(id);
+                    self.lessor.holders.lease_ended(id);
                     self.unpark_renewals(id);
                 }
                 Effect::AuthChanged => {

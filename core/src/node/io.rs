@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::{MemberSpace, Renewal, Reply, Status};
+use super::{HolderFilter, MemberSpace, Renewal, Reply, Status};
 use crate::apply::meta::Applied;
-use crate::auth::Caller;
+use crate::auth::{Caller, Identity};
 use crate::command::Command;
 use crate::error::{Error, Fatal};
 use crate::event::EventBatch;
@@ -74,6 +74,20 @@ pub enum Input {
         slot: Slot,
         /// Caller, which must be permitted to read the keys attached to any lease.
         caller: Caller,
+    },
+    /// Query for a page of leases with their holders: a local read, which the sender must have authorized.
+    HeldLeases {
+        /// Slot for the reply.
+        slot: Slot,
+        /// Selects the leases.
+        filter: HolderFilter,
+        /// `next` of the previous page.
+        after: Option<LeaseId>,
+    },
+    /// A client has logged in at this member. It keeps its leases if its earlier API token is revoked.
+    LoggedIn {
+        /// The user and the client.
+        login: Identity,
     },
     /// Request to transfer leadership. Answered when the transfer has succeeded or failed.
     TransferLeader {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use super::lease_binding::Disconnects;
 use super::lease_clock::LeaseClock;
+use super::lease_holders::Holders;
 use super::lease_list::LeaseList;
 use super::lease_requests::{LeaseOperation, LeaseRequests, PendingRequest, Requester};
 use super::message::{LeaseReply, LeaseRequest, Message};
@@ -31,6 +32,7 @@ pub struct Lessor {
     pub deadlines: Deadlines,
     pub clock: LeaseClock,
     pub disconnects: Disconnects,
+    pub holders: Holders,
     /// Replies for the clients of other members, keyed by member and generation (which increases each time that member
     /// starts).
     replies: BTreeMap<(MemberId, u64), Vec<LeaseReply>>,
@@ -50,7 +52,12 @@ impl Node {
         caller: Caller,
     ) {
         match self.machine.permits(&caller, &call(id, operation)) {
-            Ok(()) => self.lessor.requests.push(self.now, slot, id, operation, caller),
+            Ok(()) => {
+                if operation.is_renewal() && !self.renews_reused_id(id, operation) {
+                    self.renewed_by(id, &caller);
+                }
+                self.lessor.requests.push(self.now, Some(slot), id, operation, caller);
+            }
             // A denial would end the stream, which the client's other sessions share.
             Err(Error::PermissionDenied) if self.renews_reused_id(id, operation) => {
                 self.replies.push((slot, Err(Error::LeaseNotFound)));
@@ -245,6 +252,11 @@ impl Node {
     pub(super) fn reply_to_lease_request(&mut self, request: u64, ttl: i64, granted_ttl: i64) {
         let Some(pending) = self.lessor.requests.finish(request) else { return };
         let PendingRequest { slot, id, operation, caller, attempts, .. } = pending;
+        if operation.is_renewal() {
+            self.renewal_finished(id, &caller);
+        }
+        let Some(slot) = slot else { return };
+
         // Only now has a follower caught up with the leader.
         if self.renews_reused_id(id, operation) {
             return self.replies.push((slot, Err(Error::LeaseNotFound)));

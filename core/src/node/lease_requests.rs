@@ -33,8 +33,8 @@ pub enum Requester {
 /// Lease request of a client.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PendingRequest {
-    /// Slot for the reply.
-    pub slot: Slot,
+    /// Slot for the reply; `None` for a keepalive that the member sends in a client's name.
+    pub slot: Option<Slot>,
     /// Id of the lease.
     pub id: LeaseId,
     /// Requested operation.
@@ -92,7 +92,7 @@ impl LeaseRequests {
     pub fn push(
         &mut self,
         now: Instant64,
-        slot: Slot,
+        slot: Option<Slot>,
         id: LeaseId,
         operation: LeaseOperation,
         caller: Caller,
@@ -163,7 +163,7 @@ impl LeaseRequests {
         while let Some(oldest) = self.pending.first_entry()
             && now.since(oldest.get().since) >= longest
         {
-            gone.push(oldest.remove().slot);
+            gone.extend(oldest.remove().slot);
         }
         gone
     }
@@ -194,7 +194,13 @@ mod tests {
     #[test]
     fn a_request_is_repeated_until_it_gets_a_reply() {
         let mut requests = LeaseRequests::default();
-        requests.push(Instant64(0), Slot(1), id(7), LeaseOperation::Renew { owner: None }, Caller::Anonymous);
+        requests.push(
+            Instant64(0),
+            Some(Slot(1)),
+            id(7),
+            LeaseOperation::Renew { owner: None },
+            Caller::Anonymous,
+        );
         let first = requests.take_to_send(Instant64(0));
         assert_eq!(first.len(), 1);
         assert!(!requests.has_queued());
@@ -203,7 +209,7 @@ mod tests {
         assert_eq!(requests.take_to_send(later), first);
         requests.leader_changed();
         assert_eq!(requests.take_to_process().len(), 1);
-        assert_eq!(requests.finish(first[0].number).map(|pending| pending.slot), Some(Slot(1)));
+        assert_eq!(requests.finish(first[0].number).and_then(|pending| pending.slot), Some(Slot(1)));
         assert_eq!(requests.finish(first[0].number), None);
         requests.requeue(first[0].number);
         assert!(!requests.has_queued());
@@ -212,10 +218,16 @@ mod tests {
     #[test]
     fn a_request_without_a_reply_times_out() {
         let mut requests = LeaseRequests::default();
-        requests.push(Instant64(0), Slot(1), id(7), LeaseOperation::Renew { owner: None }, Caller::Anonymous);
+        requests.push(
+            Instant64(0),
+            Some(Slot(1)),
+            id(7),
+            LeaseOperation::Renew { owner: None },
+            Caller::Anonymous,
+        );
         requests.push(
             Instant64(5),
-            Slot(2),
+            Some(Slot(2)),
             id(7),
             LeaseOperation::TimeToLive { keys: true },
             Caller::Anonymous,

@@ -27,6 +27,7 @@ mod leading;
 mod lease;
 mod lease_binding;
 mod lease_clock;
+mod lease_holders;
 mod lease_list;
 mod lease_requests;
 mod membership;
@@ -63,7 +64,7 @@ mod transition_tests;
 
 use std::sync::Arc;
 
-pub use crate::reply::{Renewal, Reply};
+pub use crate::reply::{HeldLease, Renewal, Reply};
 pub use alone::force_new_cluster;
 pub use bootstrap::{
     Bootstrap, bootstrap, bootstrap_placeholder, bootstrap_restored, check_log, is_restored_row,
@@ -72,6 +73,7 @@ use bytes::Bytes;
 pub use config::NodeConfig;
 pub use entry_format::FINALIZE_WITHIN;
 pub use io::{Input, Output, Slot, SnapshotId, StoreWrite, Uncounted, WalWrite};
+pub use lease_holders::HolderFilter;
 pub use message::is_heartbeat;
 pub use repair::Condition;
 pub use replay::{Replayed, moved_members, replay};
@@ -302,7 +304,7 @@ impl Node {
         if self.stopped {
             return Instant64(u64::MAX);
         }
-        if self.raft.has_more() || self.lessor.list.has_work() {
+        if self.raft.has_more() || self.lessor.list.has_work() || self.has_holders_to_scan() {
             return now;
         }
         let Lessor { deadlines, clock, .. } = &self.lessor;
@@ -353,6 +355,8 @@ impl Node {
             }
             Input::ClientDisconnected { leases, caller } => self.client_disconnected(leases, &caller),
             Input::LeaseList { slot, caller } => self.lease_list_requested(slot, caller),
+            Input::HeldLeases { slot, filter, after } => self.list_held_leases(slot, &filter, after),
+            Input::LoggedIn { login } => self.lessor.holders.logged_in(login),
             Input::TransferLeader { slot, target } => self.transfer_leader(slot, target),
             Input::StepDown { slot } => self.step_down(slot),
             Input::StoredKeysDiffer => self.integrity.mark_corrupt(self.other_members()),
@@ -419,6 +423,7 @@ impl Node {
             self.report_space();
         }
         self.expire_leases();
+        self.scan_holders();
         self.propose_waiting(out);
         self.change_membership(out);
         self.forward_lease_requests(out);
@@ -489,6 +494,7 @@ impl Node {
         if self.now >= self.next_second {
             self.next_second = self.now.after(std::time::Duration::from_secs(1));
             self.checkpoint_leases();
+            self.lessor.holders.retry();
             self.compare_states(out);
             self.agree_on_entry_format();
         }

@@ -303,6 +303,7 @@ impl Node {
         self.raft.installed(&mut self.ready);
         self.snapshots.restored = Some((revision, compact_revision));
         self.lessor.list.restart();
+        self.holders_after_snapshot();
         Ok(())
     }
 }

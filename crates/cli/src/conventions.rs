@@ -121,6 +121,8 @@ pub struct Conventions {
     pub reports_each_failed_endpoint: bool,
     /// `endpoint status` shows Folkmoot's version instead of the version of etcd that a member reports.
     pub shows_real_version: bool,
+    /// A command that takes access away lists what stays, on standard error.
+    pub lists_remaining_access: bool,
     /// `alarm disarm` prints the header of the last response.
     pub disarm_has_header: bool,
     /// `snapshot save` writes etcd's format by default.
@@ -224,6 +226,7 @@ impl Conventions {
             prints_start_command: !is_tool,
             reports_each_failed_endpoint: is_tool,
             shows_real_version: !is_tool,
+            lists_remaining_access: !is_tool,
             disarm_has_header: !is_tool,
             saves_etcd_format: is_tool,
             snapshot_status_has_columns: is_tool,

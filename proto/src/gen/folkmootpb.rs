@@ -479,6 +479,55 @@ pub struct TokenRevokeRequest {
 /// The token is revoked.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TokenRevokeResponse {}
+/// Request for what outlasts a revocation.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RemainingAccessRequest {
+    /// The user, or the subject of an issuer; empty for all users.
+    #[prost(string, tag = "1")]
+    pub user: ::prost::alloc::string::String,
+    /// Whether to list only the leases whose holder exists, but may no longer renew them.
+    #[prost(bool, tag = "2")]
+    pub only_denied: bool,
+}
+/// What outlasts a revocation, as far as the responding member knows.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RemainingAccessResponse {
+    /// Whether a client certificate with the user's name logs in at this member.
+    #[prost(bool, tag = "1")]
+    pub accepts_certificate: bool,
+    /// Whether the user was added without a password.
+    #[prost(bool, tag = "2")]
+    pub has_no_password: bool,
+    /// The trusted issuer whose tokens create the user again; empty for none.
+    #[prost(string, tag = "3")]
+    pub issuer: ::prost::alloc::string::String,
+    /// Up to 100 leases that have keys and a TTL above `revoked_lease_ttl`. Known holders and long TTLs come first.
+    #[prost(message, repeated, tag = "4")]
+    pub leases: ::prost::alloc::vec::Vec<HeldLease>,
+    /// Number of such leases, including those beyond the list.
+    #[prost(uint64, tag = "5")]
+    pub lease_count: u64,
+    /// Seconds for which a lease outlasts the revocation of its API token.
+    #[prost(int64, tag = "6")]
+    pub revoked_lease_ttl: i64,
+}
+/// A lease and its holder.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct HeldLease {
+    #[prost(int64, tag = "1")]
+    pub id: i64,
+    /// Granted time to live, in seconds.
+    #[prost(int64, tag = "2")]
+    pub ttl: i64,
+    /// The user that has granted it, or last renewed it at this member. Empty if that is unknown, but the requested user
+    /// may renew it.
+    #[prost(string, tag = "3")]
+    pub holder: ::prost::alloc::string::String,
+    #[prost(bytes = "bytes", tag = "4")]
+    pub first_key: ::prost::bytes::Bytes,
+    #[prost(uint64, tag = "5")]
+    pub key_count: u64,
+}
 /// Generated client implementations.
 #[cfg(feature = "grpc")]
 pub mod history_client {
@@ -2285,6 +2334,31 @@ pub mod logins_client {
                 .insert(GrpcMethod::new("folkmootpb.Logins", "TokenRevoke"));
             self.inner.unary(req, path, codec).await
         }
+        /// Reports what outlasts the removal of a user, a password or a permission. Needs the role root.
+        pub async fn remaining_access(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RemainingAccessRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RemainingAccessResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/folkmootpb.Logins/RemainingAccess",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("folkmootpb.Logins", "RemainingAccess"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -2338,6 +2412,14 @@ pub mod logins_server {
             request: tonic::Request<super::TokenRevokeRequest>,
         ) -> std::result::Result<
             tonic::Response<super::TokenRevokeResponse>,
+            tonic::Status,
+        >;
+        /// Reports what outlasts the removal of a user, a password or a permission. Needs the role root.
+        async fn remaining_access(
+            &self,
+            request: tonic::Request<super::RemainingAccessRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RemainingAccessResponse>,
             tonic::Status,
         >;
     }
@@ -2665,6 +2747,51 @@ pub mod logins_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = TokenRevokeSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/folkmootpb.Logins/RemainingAccess" => {
+                    #[allow(non_camel_case_types)]
+                    struct RemainingAccessSvc<T: Logins>(pub Arc<T>);
+                    impl<
+                        T: Logins,
+                    > tonic::server::UnaryService<super::RemainingAccessRequest>
+                    for RemainingAccessSvc<T> {
+                        type Response = super::RemainingAccessResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RemainingAccessRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Logins>::remaining_access(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RemainingAccessSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

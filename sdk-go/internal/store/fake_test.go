@@ -170,6 +170,9 @@ func (m *fakeMember) Authenticate(ctx context.Context, request *pb.AuthenticateR
 		return nil, status.Error(codes.Unavailable, keysUnavailable)
 	}
 	if request.Password != *m.cluster.password.Load() {
+		if request.Name == "token" {
+			return nil, status.Error(codes.Unauthenticated, "folkmoot: authentication failed: "+tokenRevoked)
+		}
 		return nil, rpctypes.ErrGRPCAuthFailed
 	}
 	if request.Password == "expiring" {

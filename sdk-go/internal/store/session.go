@@ -29,6 +29,11 @@ const (
 	marginMin     = 200 * time.Millisecond
 	// downMax is the time without a keepalive stream that suspends a session.
 	downMax = time.Second
+	// tokenRevoked is part of the store's refusal of a revoked API token. The store ends a longer lease revokedLeaseTTL
+	// after the revocation, of which afterRevocation is safely left once the client has found out.
+	tokenRevoked    = "the API token is unknown or revoked"
+	revokedLeaseTTL = 15 * time.Second
+	afterRevocation = 10 * time.Second
 )
 
 // SessionState is the state of a session (S-6).
@@ -310,7 +315,7 @@ func (s *Session) acknowledged(sent instant, ttl time.Duration) {
 }
 
 // noteRefusal records the end of the keepalive stream if that is a matter of credentials or permissions. It explains an
-// expiry.
+// expiry. A revoked API token also brings the deadline forward, until the next acknowledgement (S-18).
 func (s *Session) noteRefusal(failed *failure) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -321,6 +326,9 @@ func (s *Session) noteRefusal(failed *failure) {
 		s.refusal = "the login has failed: " + failed.err.Message
 	case failed.err.Code == PermissionDenied:
 		s.refusal = "permission denied, the user must have permission to write each key of its leases"
+	}
+	if strings.Contains(s.refusal, tokenRevoked) && s.ttl > revokedLeaseTTL {
+		s.validFor = min(s.validFor, s.renewed.age()+afterRevocation)
 	}
 }
 

@@ -186,6 +186,24 @@ func TestC17_ARefusedPasswordIsAnOutageOnlyAfterALogin(t *testing.T) {
 	})
 }
 
+func TestS18_OnlyARevokedTokenEndsALongSessionBeforeItsTTL(t *testing.T) {
+	for user, isLost := range map[string]bool{"token": true, "app": false} {
+		t.Setenv("FOLKMOOT_USER", user+":first")
+		withCluster(t, 1, Options{}, func(t *testing.T, c *fakeCluster) {
+			c.password.Store(new("first"))
+			session := must(c.OpenSession(t.Context(), SessionOptions{TTL: time.Hour}))
+
+			c.password.Store(new("second"))
+			c.members[0].stop()
+			c.members[0].start()
+			time.Sleep(afterRevocation - time.Second)
+			equal(t, session.Check(), nil)
+			time.Sleep(revokedLeaseTTL - afterRevocation)
+			equal(t, session.Check() != nil, isLost)
+		})
+	}
+}
+
 func TestC8_AResponseThatDoesNotMatchItsRequestIsAnError(t *testing.T) {
 	withCluster(t, 1, Options{}, func(t *testing.T, c *fakeCluster) {
 		read := clientv3.OpGet("k")

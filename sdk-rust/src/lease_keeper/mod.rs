@@ -561,7 +561,9 @@ impl Stream {
             }
             ConnectionEvent::Down { status, login_error } => {
                 if let Some(reason) = refusal_of(status.as_ref(), login_error.as_ref()) {
-                    self.entries.values().for_each(|entry| entry.deadline.refused(&reason));
+                    self.entries
+                        .values()
+                        .for_each(|entry| entry.deadline.refused(&reason, BootInstant::now()));
                 }
                 self.on_down(index, status);
             }

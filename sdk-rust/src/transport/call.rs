@@ -107,6 +107,7 @@ macro_rules! without_header {
 
 without_header! {
     IssuersResponse WhoAmIResponse LogOutResponse TokenCreateResponse TokenListResponse TokenRevokeResponse
+    RemainingAccessResponse
 }
 
 /// A stream has no header; its messages have one each.

@@ -213,7 +213,10 @@ impl Connections {
             // One silent member must not use up the whole timeout.
             let attempt_timeout = (until - Instant::now()).min(self.options.request_timeout / 2);
 
-            let reply = self.unless_late(index, attempt_timeout, client.authenticate(message.clone())).await;
+            // The secret lets this client keep the leases that it has granted with an earlier API token (S-18).
+            let mut request = tonic::Request::new(message.clone());
+            self.secret.add_to(request.metadata_mut().as_mut());
+            let reply = self.unless_late(index, attempt_timeout, client.authenticate(request)).await;
             let error = match reply {
                 Some(Ok(response)) => {
                     self.responded(index);

@@ -7,12 +7,12 @@ use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use folkmoot_core::auth::{Auth as State, Call, Caller};
+use folkmoot_core::auth::{Auth as State, Call, Caller, Identity};
 use folkmoot_core::codec;
 use folkmoot_core::command::{Command, Kind};
 use folkmoot_core::error::Error;
 use folkmoot_core::limits::USER_NAME_BYTES_MAX;
-use folkmoot_core::node::Reply;
+use folkmoot_core::node::{Input, Reply};
 use folkmoot_proto::etcdserverpb as pb;
 use folkmoot_proto::etcdserverpb::auth_server;
 use tonic::{Request, Response, Status};
@@ -22,7 +22,7 @@ use super::managed_login::{self, Login};
 use super::{Answer, user_changes};
 use crate::auth::managed::{SECRET_PREFIX, TOKEN_LOGIN, name_in_secret, second_users};
 use crate::auth::token_expiry::login_warning;
-use crate::auth::{Decision, NewToken, PASSWORD_BYTES_MAX, Secret};
+use crate::auth::{Decision, NewToken, PASSWORD_BYTES_MAX, Secret, client_id};
 use crate::limits::Client;
 use crate::member::NodeHandle;
 use crate::wire::{CallError, status};
@@ -210,6 +210,7 @@ macro_rules! service {
                 &self,
                 request: Request<pb::AuthenticateRequest>,
             ) -> Answer<pb::AuthenticateResponse> {
+                let client = client_id(request.metadata().as_ref());
                 let pb::AuthenticateRequest { name, password } = request.into_inner();
                 let result = self.log_in(&name, Secret::new(password)).await;
 
@@ -222,6 +223,11 @@ macro_rules! service {
                 }
 
                 let Login { user, token, revision } = result?;
+                if client.is_some() {
+                    let login = Identity::new(user.as_str(), self.node.authenticator().load().revision());
+                    self.node.core().notify(Input::LoggedIn { login: Identity { client, ..login } });
+                }
+
                 let mut response = Response::new(pb::AuthenticateResponse { header: self.node.header(revision), token });
                 if user != name && let Ok(user) = user.parse() {
                     response.metadata_mut().insert(USER_HEADER, user);

@@ -1,9 +1,12 @@
-//! The `Logins` service: the list of issuers, the caller's own login, and API tokens.
+//! The `Logins` service: the list of issuers, the caller's own login, API tokens, and what outlasts a revocation.
 
+use std::cmp::Reverse;
 use std::sync::Arc;
 
 use folkmoot_core::auth::{Auth, Call, Caller, User};
 use folkmoot_core::error::Error;
+use folkmoot_core::limits::REVOKED_LEASE_TTL;
+use folkmoot_core::node::HolderFilter;
 use folkmoot_proto::folkmootpb as pb;
 use tonic::{Request, Response, Status};
 
@@ -20,6 +23,10 @@ const TTL_DAYS_MAX: i64 = 3650;
 const SECONDS_PER_DAY: i64 = 24 * 3600;
 /// Each role of a token costs a log entry.
 const ROLES_MAX: usize = 64;
+/// The most leases in a response.
+const LEASES_MAX: usize = 100;
+/// Length at which the key of such a lease is cut.
+const KEY_BYTES_MAX: usize = 1024;
 
 /// The `Logins` service.
 pub struct Logins {
@@ -76,6 +83,31 @@ impl Logins {
         user_changes::propose(&self.node, caller, user_changes::delete(&user)).await?;
         delete_token_use(&self.node, name).await;
         Ok(pb::TokenRevokeResponse {})
+    }
+
+    /// Returns the selected leases with the longest TTLs, and the number of all selected ones.
+    async fn held_leases(&self, filter: HolderFilter) -> Result<(Vec<pb::HeldLease>, u64), CallError> {
+        let mut longest = Vec::new();
+        let mut count = 0;
+        let mut after = None;
+        loop {
+            let (page, next) = self.node.leases().held(filter.clone(), after).await?;
+            count += page.len() as u64;
+            longest.extend(page.into_iter().map(|lease| pb::HeldLease {
+                id: lease.id.get(),
+                ttl: lease.ttl,
+                holder: lease.holder.as_deref().unwrap_or_default().to_owned(),
+                first_key: lease.first_key.slice(..lease.first_key.len().min(KEY_BYTES_MAX)),
+                key_count: lease.key_count as u64,
+            }));
+            longest.sort_by_key(|lease| (lease.holder.is_empty(), Reverse(lease.ttl)));
+            longest.truncate(LEASES_MAX);
+
+            after = next;
+            if after.is_none() {
+                return Ok((longest, count));
+            }
+        }
     }
 
     /// Writes the result of a change of the token `name` to the audit log, and returns it.
@@ -187,6 +219,28 @@ impl pb::logins_server::Logins for Logins {
         let name = request.into_inner().name;
         let revoked = self.revoke_token(&caller, &name).await;
         self.audited("TokenRevoke", &caller, &name, revoked)
+    }
+
+    async fn remaining_access(
+        &self,
+        request: Request<pb::RemainingAccessRequest>,
+    ) -> Answer<pb::RemainingAccessResponse> {
+        let state = self.state("RemainingAccess", &caller_of(&request), &Call::Administer).await?;
+        let pb::RemainingAccessRequest { user, only_denied } = request.into_inner();
+        let is_managed =
+            managed::is_managed(&state, &user) || !managed::second_users(&state, &user).is_empty();
+        let is_trusted = |name: &&str| is_managed && self.node.authenticator().issuer(name).is_some();
+
+        let filter = HolderFilter { user: (!user.is_empty()).then(|| user.as_str().into()), only_denied };
+        let (leases, lease_count) = self.held_leases(filter).await?;
+        Ok(Response::new(pb::RemainingAccessResponse {
+            accepts_certificate: self.node.settings().config.client_tls.client_cert_auth && !is_managed,
+            has_no_password: state.user(&user).is_some_and(|user| user.no_password),
+            issuer: managed::issuer_of(&user).filter(is_trusted).unwrap_or_default().to_owned(),
+            leases,
+            lease_count,
+            revoked_lease_ttl: REVOKED_LEASE_TTL,
+        }))
     }
 }
 

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
+pub use folkmoot_core::auth::TOKEN_USER_PREFIX;
 use folkmoot_core::auth::{Auth, AuthReader, User};
 use parking_lot::Mutex;
 use rand::distr::{Alphanumeric, SampleString as _};
@@ -16,8 +17,6 @@ use sha2::{Digest as _, Sha256};
 
 /// The name under which a client logs in with an API token.
 pub const TOKEN_LOGIN: &str = "token";
-/// Begins the name of an API token's user.
-pub const TOKEN_USER_PREFIX: &str = "token:";
 /// Begins each API token, so that scanners for leaked secrets can find it.
 pub const SECRET_PREFIX: &str = "folkmoot_";
 /// Length of the random part of an API token. With 190 bits, a fast hash protects it.

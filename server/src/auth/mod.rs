@@ -270,6 +270,11 @@ impl Authenticator {
         self.tokens.updates(is_leader, |login| is_obsolete(login) || self.is_withdrawn(login)).await
     }
 
+    /// Returns the logins for which `is_wanted` holds.
+    pub fn find_logins(&self, is_wanted: impl Fn(&Login) -> bool) -> Vec<TokenHash> {
+        self.tokens.find_all(is_wanted)
+    }
+
     /// Returns whether a login rests on a key or an issuer that this member no longer trusts.
     fn is_withdrawn(&self, login: &Login) -> bool {
         let Some(signature) = &login.signature else { return false };

@@ -167,6 +167,20 @@ impl Tokens {
         if login.ttl_ms == 0 { self.ttl } else { Duration::from_millis(login.ttl_ms) }
     }
 
+    /// Returns the logins for which `is_wanted` holds.
+    pub fn find_all(&self, is_wanted: impl Fn(&Login) -> bool) -> Vec<TokenHash> {
+        let mut found = Vec::new();
+        let mut cursor = None;
+        loop {
+            cursor = self.logins.scan(cursor, SCAN_STEP, |hash, login| {
+                found.extend(is_wanted(login.stored()).then_some(*hash));
+            });
+            if cursor.is_none() {
+                return found;
+            }
+        }
+    }
+
     /// Returns how often [`Self::updates`] has to run.
     pub fn scan_interval(&self) -> Duration {
         const SHORTEST: Duration = Duration::from_millis(100);

@@ -14,6 +14,7 @@ mod declared_users;
 mod disk_wait;
 mod duplicate;
 mod force;
+mod issuer_rules;
 mod next_start;
 mod placeholder;
 mod signals;
@@ -616,6 +617,8 @@ async fn announce(node: &NodeHandle, auth_file: Option<AuthFile>) -> Result<(), 
         repaired(node).await;
         auth_file.apply(node).await?;
     }
+    let commit = |command| propose_until_done(node, command, "end the logins of changed rules");
+    issuer_rules::end_logins_of_changed_rules(node, commit).await;
     Ok(())
 }
 

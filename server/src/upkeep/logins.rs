@@ -7,7 +7,7 @@ use crate::member::NodeHandle;
 use crate::wire::CallError;
 
 /// Keeps a command at about 10 KB, so that applying it delays no write.
-const UPDATES_PER_COMMAND: usize = 256;
+pub const UPDATES_PER_COMMAND: usize = 256;
 
 /// Keeps the replicated logins current, until the runtime stops.
 pub async fn maintain_logins(node: NodeHandle) {

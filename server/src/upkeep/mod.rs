@@ -16,7 +16,7 @@ pub use compactor::compact_from_time_to_time;
 pub use corruption::{check_for_corruption, hash_all, hash_kv};
 pub use disk::{fullest_disk, watch_the_disk};
 pub use leader_monitor::watch_for_a_leader;
-pub use logins::maintain_logins;
+pub use logins::{UPDATES_PER_COMMAND, maintain_logins};
 pub use quota::{state_memory_percent, watch_the_quota};
 pub use reclaim::{compact_near_quota, defragment};
 pub use repair::repair;

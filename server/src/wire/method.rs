@@ -177,6 +177,7 @@ methods! {
     TokenCreate Logins Unary "/folkmootpb.Logins/TokenCreate" "folkmoot/token/create";
     TokenList Logins Unary "/folkmootpb.Logins/TokenList" "folkmoot/token/list";
     TokenRevoke Logins Unary "/folkmootpb.Logins/TokenRevoke" "folkmoot/token/revoke";
+    RemainingAccess Logins Unary "/folkmootpb.Logins/RemainingAccess" "folkmoot/logins/remaining-access";
     SilentMembers Witness ServerStream "/folkmootpb.Witness/SilentMembers" "folkmoot/silent-members";
 }
 

@@ -9,8 +9,9 @@ use folkmoot_proto::authpb::permission::Type as Access;
 use folkmoot_proto::etcdserverpb as pb;
 use folkmoot_proto::folkmootpb::{
     BackUpRequest, ChangesRequest, DeletionsRequest, FinalizeRequest, IssuersRequest, KeyRange, KeyRevision,
-    LogOutRequest, MemberEventsRequest, RevisionAtRequest, SilentMembersRequest, TokenCreateRequest,
-    TokenListRequest, TokenRevokeRequest, TopRequest, VersionsRequest, WhoAmIRequest, WritersRequest,
+    LogOutRequest, MemberEventsRequest, RemainingAccessRequest, RevisionAtRequest, SilentMembersRequest,
+    TokenCreateRequest, TokenListRequest, TokenRevokeRequest, TopRequest, VersionsRequest, WhoAmIRequest,
+    WritersRequest,
 };
 use folkmoot_proto::health::HealthCheckRequest;
 use folkmoot_proto::v3electionpb as election;
@@ -235,6 +236,7 @@ fn table() -> Vec<(&'static str, Bytes, Outcomes)> {
         ),
         row("/folkmootpb.Logins/TokenList", &TokenListRequest {}, ROOT),
         row("/folkmootpb.Logins/TokenRevoke", &TokenRevokeRequest { name: name() }, ROOT),
+        row("/folkmootpb.Logins/RemainingAccess", &RemainingAccessRequest::default(), ROOT),
         row("/v3lockpb.Lock/Lock", &lock::LockRequest { name: bytes("q/lock"), lease: 9 }, WRITERS),
         row("/v3lockpb.Lock/Unlock", &lock::UnlockRequest { key: bytes("q/lock/9") }, WRITERS),
         row("/v3electionpb.Election/Campaign", &campaign, WRITERS),

@@ -21,6 +21,8 @@ SCHEMA = {"properties": {"db": {"properties": {"password": {"writeOnly": True}}}
 TOKEN_DAYS = 3650
 TTL_SECONDS = 86_400
 OPEN_PROBLEM = ".folkmoot/recipes/services/default/lost/.open.service-lost"
+RULES = [{"claims": {"groups": "shop"}, "roles": ["shop"]}]
+ISSUERS = {"issuers": [{"name": "ci", "issuer": "ci", "audience": "store", "keys-file": "keys.json", "rules": RULES}]}
 READER_FLAGS = ["--prefix=S_", "--cache-dir=cache", "--age-key-file=shop.key"]
 PACKED = ["data", "backups", "snapshot.db", "replayed.db", "cache", "agent", "shop.key", "expected.json"]
 
@@ -92,6 +94,7 @@ def store_recipes(member: Member) -> None:
 
     until(lambda: member.run("get", "locks/import/", "--prefix"))
     until(lambda: "succeeded" in member.run("job", "list", "-w=json"))
+    until(lambda: member.run("get", "jobs/report/runs/", "--prefix"))
     until(lambda: member.run("get", "jobs/new/created"))
     until(lambda: member.run("get", OPEN_PROBLEM))
     member.run("job", "pause", "jobs/report")
@@ -105,7 +108,8 @@ def write(site: Site) -> None:
     member = site.member(data_dir=site.folder / "data", name="m")
     (site.folder / "root").write_text(ROOT_PASSWORD)
     (site.folder / "users.json").write_text(json.dumps({"root": {"password-file": "root"}}))
-    member.start(f"--backup-to=file://{site.folder}/backups", "--auth-file=users.json")
+    (site.folder / "issuers.json").write_text(json.dumps(ISSUERS))
+    member.start(f"--backup-to=file://{site.folder}/backups", "--auth-file=users.json", "--issuers-file=issuers.json")
     site.env["ETCDCTL_USER"] = f"root:{ROOT_PASSWORD}"
     member.run("backup", "now")
 

@@ -187,3 +187,58 @@ def test_a_withdrawal_during_a_restart_is_final(site, withdrawn):
     restart(original_keys, "k8s")
     assert works(member, log_in(member, issuer.token()))
     assert not works(member, login)
+
+
+def test_a_login_ends_with_its_rule_while_the_others_work_through_the_rollout(site):
+    issuer = Issuer(site)
+    members = start(site, issuer.settings(), count=3)
+    first, second, last = members
+    admin_token = issuer.token(sub="kim", realm={"groups": ["platform"]})
+    admin = log_in(last, admin_token)
+    watch = open_watch(last, admin)
+    others = [log_in(first, issuer.token()), log_in(first, "secret", "root")]
+
+    settings = issuer.settings()
+    # Another rule still grants the role.
+    settings["rules"][1] = {"claims": {"realm": {"groups": "security"}}, "roles": ["root"]}
+    settings["rules"].append({"claims": {"sub": "new"}, "roles": ["shop"]})
+    (site.folder / "issuers.yaml").write_text(json.dumps({"issuers": [settings]}))
+
+    def restart(member):
+        member.stop()
+        assert all(works(other, login) for other in members if other is not member for login in others)
+        launch(member)
+
+    restart(first)
+    assert not works(first, admin)
+    assert b"has ended" in watch.readline()
+    restart(second)
+    during_rollout = log_in(last, admin_token)
+    assert works(first, during_rollout)
+    restart(last)
+
+    for member in members:
+        assert not works(member, during_rollout)
+        until(lambda: "no rule" in login_refusal(member, admin_token))
+        assert all(works(member, login) for login in others)
+
+
+@pytest.mark.parametrize("change", ["audience", "record"])
+def test_other_settings_or_unknown_earlier_rules_end_the_logins_of_an_issuer_once(site, change):
+    issuer = Issuer(site)
+    [member] = start(site, issuer.settings())
+    of_issuer = log_in(member, issuer.token())
+    of_password = log_in(member, "secret", "root")
+
+    member.kill()
+    if change == "record":
+        (member.data_dir / "member/issuer-rules").unlink()
+    else:
+        (site.folder / "issuers.yaml").write_text(json.dumps({"issuers": [issuer.settings() | {"audience": "new"}]}))
+    launch(member)
+    assert not works(member, of_issuer) and works(member, of_password)
+
+    later = log_in(member, issuer.token(aud=["folkmoot", "new"]))
+    member.kill()
+    launch(member)
+    assert works(member, later)

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 import stored_sample
 from harness import FOLKMOOT, Site, until
-from stored_sample import OPEN_PROBLEM, ROOT_PASSWORD, SECRET, TOKEN_DAYS, agent_command, read_once
+from stored_sample import ISSUERS, OPEN_PROBLEM, ROOT_PASSWORD, SECRET, TOKEN_DAYS, agent_command, read_once
 
 SAMPLES = sorted(Path(__file__).with_name("stored").iterdir(), key=lambda path: int(re.search(r"\d+", path.name)[0]))
 UNBOUND = SAMPLES[0]
@@ -98,6 +98,17 @@ def test_an_open_problem_keeps_its_start(site, sample):
     member.run("compact", json.loads(member.run("put", "plain/later", "", "-w=json"))["header"]["revision"])
     [problem] = json.loads(member.run("problems", "default/lost", "-w=json", fails=True))
     assert problem["since_ms"] == note["since_ms"]
+
+
+@pytest.mark.parametrize("sample", SAMPLES[5:], ids=lambda path: path.name)
+def test_the_same_issuers_give_the_same_record_of_their_rules_with_or_without_an_earlier_one(site, sample):
+    with tarfile.open(SAMPLES[6]) as archive:
+        record = archive.extractfile("data/member/issuer-rules").read()
+    expected = unpack(sample, site)
+    (site.folder / "issuers.json").write_text(json.dumps(ISSUERS))
+    member = site.member(data_dir=site.folder / "data", name="m").start("--issuers-file=issuers.json")
+    assert_has(member, expected)
+    assert (member.data_dir / "member/issuer-rules").read_bytes() == record
 
 
 @pytest.mark.parametrize("sample", SAMPLES, ids=lambda path: path.name)

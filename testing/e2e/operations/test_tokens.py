@@ -1,10 +1,12 @@
 """API tokens: each has its own roles and end, is stored only as a hash, and can be revoked alone."""
 
+import base64
 import json
+import re
 import time
 
 from harness import b64, until
-from issuer import ROOT_LOGIN, log_in, login_refusal, open_watch, refusal, start
+from issuer import ROOT_LOGIN, SUBJECT, Issuer, log_in, login_refusal, open_watch, refusal, start
 from test_inspect import expect, firing, run_inspect
 
 
@@ -64,6 +66,98 @@ def test_a_token_works_until_it_is_revoked_or_ends(site):
 
 def create_token(member, name, lifetime, role="root"):
     return member.run(ROOT_LOGIN, "token", "create", name, f"--role={role}", f"--expires-in={lifetime}").splitlines()[0]
+
+
+def test_s_18_a_revocation_ends_the_leases_that_no_valid_login_holds_and_a_rotation_ends_none(site):
+    members = start(site, count=3)
+    first, second, third = members
+    root = log_in(first, "secret", "root")
+    old = create_token(first, "old", "1d", role="shop")
+    new = create_token(first, "new", "1d", role="shop")
+
+    def lock(name, member):
+        (site.folder / name).write_text(old)
+        env = {"FOLKMOOT_ENDPOINTS": member.endpoint, "FOLKMOOT_USER": "token", "FOLKMOOT_PASSWORD_FILE": name}
+        return site.spawn(site.folkmoot, "lock", "--ttl=3600", f"shop/{name}", log=site.folder / f"{name}.log", env=env)
+
+    def leased_key(name):
+        login = log_in(second, old, "token")
+        lease = second.call("lease/grant", login, TTL=3600)["ID"]
+        second.put(f"shop/{name}", "v", token=login, lease=lease)
+        return f"{int(lease):x}"
+
+    def names():
+        found = first.call("kv/range", root, key=b64("shop/"), range_end=b64("shop0"))
+        return {base64.b64decode(kv["key"]).decode().split("/")[1] for kv in found.get("kvs", [])}
+
+    stolen = lock("stolen", second)
+    rotated = lock("rotated", third)
+    abandoned = leased_key("abandoned")
+    third.run(f"--user=token:{new}", "lease", "keep-alive", "--once", leased_key("adopted"))
+    until(lambda: len(names()) == 4)
+    (site.folder / "rotated").write_text(new)
+
+    output = first.run(ROOT_LOGIN, "token", "revoke", "old")
+
+    assert "end in 15 s" in output and f"{abandoned}    # holder=token:old" in output
+    until(lambda: stolen.poll() is not None)
+    assert "stolen" in names(), "the holder gives up before the next one can start"
+    until(lambda: not {"stolen", "abandoned"} & names())
+    assert names() == {"rotated", "adopted"} and rotated.poll() is None
+    for kv in first.call("kv/range", root, key=b64("shop/"), range_end=b64("shop0"))["kvs"]:
+        assert int(first.call("lease/timetolive", root, ID=kv["lease"])["TTL"]) > 3000
+
+
+def test_each_command_that_takes_access_away_lists_what_stays(site):
+    issuer = Issuer(site)
+    [member] = start(site, issuer.settings())
+    (site.folder / "etcdctl").symlink_to(site.folkmoot)
+
+    def run(line, **options):
+        return member.run(ROOT_LOGIN, *line.split(), **options)
+
+    def holder(name):
+        """Adds a user with a role of its own and a leased key. Returns the command that ends the lease."""
+        run(f"role add {name}")
+        run(f"role grant-permission {name} readwrite {name}/ --prefix")
+        run(f"user add {name}:pw")
+        run(f"user grant-role {name} {name}")
+        login = log_in(member, "pw", name)
+        lease = member.call("lease/grant", login, TTL=3600)["ID"]
+        member.put(f"{name}/\x1b[2J\nkey", "v", token=login, lease=lease)
+        return f"lease revoke {int(lease):016x}"
+
+    bystander = holder("bystander")
+    for line in (
+        "user delete kim1",
+        "user revoke-role kim2 kim2",
+        "role delete kim3",
+        "role revoke-permission kim4 kim4/ --prefix",
+        "role grant-permission kim5 read kim5/ --prefix",
+    ):
+        remedy = holder(re.search(r"kim\d", line)[0])
+        output = run(line)
+        assert f"folkmoot {remedy}" in output and bystander not in output and "\x1b" not in output, line
+        run(remedy)
+
+    # The change ends the login with which the command could have asked.
+    remedy = holder("admin")
+    run("user grant-role admin root")
+    member.run("--user=admin:pw", "token", "create", "spare", "--role=root")
+    passwd = f"echo new | {site.folkmoot} --endpoints={member.endpoint} --user=admin:pw user passwd admin --interactive=false"
+    output = site.run("-c", passwd, program="sh")
+    assert remedy in output and "folkmoot token revoke spare" in output
+    assert "keeps its other roles: admin" in run("user revoke-role admin root")
+    assert run("user delete admin", program=site.folder / "etcdctl") == "User admin deleted\n"
+
+    run("role grant-permission bystander read bystander/a")
+    assert "still covers" in run("role revoke-permission bystander bystander/a")
+    run("role add auth-file:bystander")
+    assert "--auth-file" in run("user delete bystander")
+    log_in(member, issuer.token())
+    assert "can log in again" in run(f"user delete k8s:{SUBJECT}")
+    run("auth disable")
+    assert "Authentication is disabled" in member.run("role", "delete", "shop")
 
 
 def test_a_token_warns_before_it_expires_unless_it_is_short_lived_or_replaced(site):

@@ -245,6 +245,7 @@ impl LogoutArgs {
         })?;
         let record = || json!({ "context": name, "user": login.as_ref().map(|login| &login.user) });
         let Some(login) = &login else {
+            note("A password or a certificate has no logout. To take one back, see docs/guides/revoking.md.");
             return printer.print(|| plain::lines([format!("Context {name} has no login")]), record);
         };
 
@@ -260,6 +261,9 @@ impl LogoutArgs {
         }
         if !failures.is_empty() {
             return Err(Failure::new(format!("the tokens are deleted here, but {}", failures.join("; "))));
+        }
+        if !login.is_expired() {
+            note("A copy of the ID token can log in until it expires, and your session at the issuer stays.");
         }
         printer.print(|| plain::lines([format!("Logged out of context {name}")]), record)
     }

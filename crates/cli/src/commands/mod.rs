@@ -41,6 +41,7 @@ mod permit;
 pub mod problem;
 pub mod queue;
 pub mod registry;
+mod remaining;
 pub mod render;
 pub mod role;
 pub mod snapshot;

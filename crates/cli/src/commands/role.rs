@@ -14,7 +14,9 @@ use folkmoot_proto::etcdserverpb::{
 
 use super::kv::{AllKeysArgs, IntervalArgs};
 use super::permit::PermitArgs;
+use super::remaining::Revocation;
 use crate::context::Context;
+use crate::conventions::conventions;
 use crate::failure::Result;
 use crate::output::{fields, json, list, plain};
 
@@ -125,8 +127,12 @@ impl RoleArgs {
             }
             RoleCommand::Delete { role } => {
                 let text = format!("Role {role} deleted");
-                let response = store().await?.role_delete(AuthRoleDeleteRequest { role }).await?;
-                print_change(context, text, response.header)
+                let request = AuthRoleDeleteRequest { role: role.clone() };
+                let store = context.store().await?;
+                let delete = async {
+                    print_change(context, text, store.messages().role_delete(request).await?.header)
+                };
+                Revocation::Role(&role).run(&store, delete).await
             }
             RoleCommand::Get { role } => {
                 let response = store().await?.role_get(AuthRoleGetRequest { role: role.clone() }).await?;
@@ -144,8 +150,7 @@ impl RoleArgs {
                 let (key, range_end) = range(&interval)?;
                 let perm = Some(Permission { perm_type: Type::from(permission).into(), key, range_end });
                 let request = AuthRoleGrantPermissionRequest { name, perm };
-                let response = store().await?.role_grant_permission(request).await?;
-                print_change(context, text, response.header)
+                grant(context, request, text).await
             }
             RoleCommand::RevokePermission { role, interval } => {
                 let (key, range_end) = range(&interval)?;
@@ -157,12 +162,43 @@ impl RoleArgs {
                 };
                 let text = concat(&[b"Permission of ", &what, b" is revoked from role ", role.as_bytes()]);
 
-                let request = AuthRoleRevokePermissionRequest { role, key, range_end };
-                let response = store().await?.role_revoke_permission(request).await?;
-                print_change(context, text, response.header)
+                let request = AuthRoleRevokePermissionRequest {
+                    role: role.clone(),
+                    key: key.clone(),
+                    range_end: range_end.clone(),
+                };
+                let store = context.store().await?;
+                let revoke = async {
+                    print_change(
+                        context,
+                        text,
+                        store.messages().role_revoke_permission(request).await?.header,
+                    )
+                };
+                Revocation::Permission { role: &role, key: &key, range_end: &range_end }
+                    .run(&store, revoke)
+                    .await
             }
         }
     }
+}
+
+/// Grants a permission. It replaces the role's permission for the same keys, and so may take access away.
+async fn grant(context: &Context, request: AuthRoleGrantPermissionRequest, text: String) -> Result<()> {
+    let store = context.store().await?;
+    let role = request.name.clone();
+    let mut is_narrower = false;
+    if let Some(new) = request.perm.as_ref().filter(|new| new.perm_type() != Type::Readwrite)
+        && conventions().lists_remaining_access
+        && let Ok(old) = store.messages().role_get(AuthRoleGetRequest { role: role.clone() }).await
+    {
+        let is_replaced = |old: &Permission| old.key == new.key && old.range_end == new.range_end;
+        is_narrower = old.perm.iter().any(|old| is_replaced(old) && old.perm_type != new.perm_type);
+    }
+
+    let change =
+        async { print_change(context, text, store.messages().role_grant_permission(request).await?.header) };
+    if is_narrower { Revocation::Role(&role).run(&store, change).await } else { change.await }
 }
 
 async fn print_roles(context: &Context) -> Result<()> {

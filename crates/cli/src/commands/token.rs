@@ -6,6 +6,7 @@ use clap::{Args, Subcommand};
 use folkmoot_proto::folkmootpb::ApiToken;
 use serde_json::{Value, json};
 
+use super::remaining::{Revocation, TOKEN_USER_PREFIX};
 use crate::context::Context;
 use crate::failure::Result;
 use crate::output::{list, note, plain};
@@ -44,7 +45,9 @@ Examples:
   folkmoot token list
   folkmoot token list -w json")]
     List,
-    /// Revoke a token, and end its logins and watches
+    /// Revoke a token, and end its logins, watches and leases
+    ///
+    /// Its leases end within 15 seconds, with their keys and locks. A client that logs in with another token keeps them.
     #[command(after_help = "\
 Examples:
   folkmoot token revoke pipeline")]
@@ -81,9 +84,12 @@ impl TokenArgs {
                 context.printer.print_list(titles, tokens.iter().map(row), documents)
             }
             TokenCommand::Revoke { name } => {
-                store.logins().revoke_token(&name).await?;
-                let text = || plain::lines([format!("Token {name} revoked")]);
-                context.printer.print(text, || json!({ "revoked": name }))
+                let revoke = async {
+                    store.logins().revoke_token(&name).await?;
+                    let text = || plain::lines([format!("Token {name} revoked")]);
+                    context.printer.print(text, || json!({ "revoked": name }))
+                };
+                Revocation::User(&format!("{TOKEN_USER_PREFIX}{name}")).run(&store, revoke).await
             }
         }
     }

@@ -8,6 +8,7 @@ use folkmoot_proto::etcdserverpb::{
 };
 use serde_json::{Map, Value};
 
+use super::remaining::Revocation;
 use super::role::{print_change, text as role_text};
 use crate::context::Context;
 use crate::conventions::conventions;
@@ -38,7 +39,7 @@ Examples:
   folkmoot user add kim:secret
   folkmoot user add kim --no-password              client certificate only")]
     Add(AddArgs),
-    /// Delete a user
+    /// Delete a user, and list the access that stays
     #[command(after_help = "\
 Examples:
   folkmoot user delete kim")]
@@ -140,17 +141,28 @@ impl UserArgs {
             UserCommand::Add(args) => add(context, args).await,
             UserCommand::Delete { name } => {
                 let text = format!("User {name} deleted");
-                let store = context.store().await?.messages();
-                print_change(context, text, store.user_delete(AuthUserDeleteRequest { name }).await?.header)
+                let store = context.store().await?;
+                let request = AuthUserDeleteRequest { name: name.clone() };
+                let delete = async {
+                    print_change(context, text, store.messages().user_delete(request).await?.header)
+                };
+                Revocation::User(&name).run(&store, delete).await
             }
             UserCommand::Get { name, detail } => get(context, name, detail).await,
             UserCommand::List => list(context).await,
             UserCommand::Passwd { name, password } => {
                 let password = not_empty(password.read(&name)?)?;
-                let request =
-                    AuthUserChangePasswordRequest { name, password, hashed_password: String::new() };
-                let response = context.store().await?.messages().user_change_password(request).await?;
-                print_change(context, "Password updated", response.header)
+                let request = AuthUserChangePasswordRequest {
+                    name: name.clone(),
+                    password,
+                    hashed_password: String::new(),
+                };
+                let store = context.store().await?;
+                let change = async {
+                    let response = store.messages().user_change_password(request).await?;
+                    print_change(context, "Password updated", response.header)
+                };
+                Revocation::Password(&name).run(&store, change).await
             }
             UserCommand::GrantRole { name: user, role } => {
                 let text = format!("Role {role} is granted to user {user}");
@@ -160,9 +172,12 @@ impl UserArgs {
             }
             UserCommand::RevokeRole { name, role } => {
                 let text = format!("Role {role} is revoked from user {name}");
-                let request = AuthUserRevokeRoleRequest { name, role };
-                let response = context.store().await?.messages().user_revoke_role(request).await?;
-                print_change(context, text, response.header)
+                let request = AuthUserRevokeRoleRequest { name: name.clone(), role: role.clone() };
+                let store = context.store().await?;
+                let revoke = async {
+                    print_change(context, text, store.messages().user_revoke_role(request).await?.header)
+                };
+                Revocation::RoleOfUser { user: &name, role: &role }.run(&store, revoke).await
             }
         }
     }

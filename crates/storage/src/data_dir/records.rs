@@ -24,6 +24,8 @@ pub enum RecordFile {
     Peers,
     /// The users that the settings declared at the last start.
     DeclaredUsers,
+    /// The rules of the trusted issuers at the last start.
+    IssuerRules,
 }
 
 impl DataDir {
@@ -67,6 +69,7 @@ impl DataDir {
             RecordFile::Repaired => "repaired",
             RecordFile::Peers => "peers",
             RecordFile::DeclaredUsers => "declared-users",
+            RecordFile::IssuerRules => "issuer-rules",
         })
     }
 }

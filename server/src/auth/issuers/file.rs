@@ -118,6 +118,17 @@ impl IssuerSettings {
         hash.finalize().into()
     }
 
+    /// Returns the roles of each rule, under a hash of the rule and of the fields that decide which tokens reach it.
+    pub fn roles_by_rule(&self) -> BTreeMap<String, BTreeSet<String>> {
+        let Self { url, audience, client_id, trusted_audiences, userinfo, user_claim, .. } = self;
+        let entry = |rule: &Rule| {
+            let fields =
+                serde_json::json!([url, audience, client_id, trusted_audiences, userinfo, user_claim, rule]);
+            (crate::auth::managed::digest(&fields.to_string()), rule.roles.iter().cloned().collect())
+        };
+        self.rules.iter().map(entry).collect()
+    }
+
     fn check(&self) -> Result<(), String> {
         if !is_valid_name(&self.name) {
             return Err(NAME_RULE.into());

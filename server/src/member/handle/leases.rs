@@ -7,7 +7,7 @@ use bytes::Bytes;
 use folkmoot_core::auth::Caller;
 use folkmoot_core::error::Error;
 use folkmoot_core::limits::RESPONSE_BYTES_MAX;
-use folkmoot_core::node::{Input, Renewal, Reply, Slot};
+use folkmoot_core::node::{HeldLease, HolderFilter, Input, Renewal, Reply, Slot};
 use folkmoot_core::types::{ClientId, Instant64, LeaseId};
 use folkmoot_proto::etcdserverpb::LeaseTimeToLiveResponse;
 
@@ -81,6 +81,18 @@ impl Leases<'_> {
         match self.node.core.submit_with_timeout(|slot| Input::LeaseList { slot, caller }).await? {
             Reply::LeaseList { leases, revision } => Ok((leases, revision)),
             other => unreachable!("unexpected reply to a lease list request: {other:?}"),
+        }
+    }
+
+    /// Returns a page of the leases that `filter` selects, and the `after` for the next one. Checks no permission.
+    pub async fn held(
+        &self,
+        filter: HolderFilter,
+        after: Option<LeaseId>,
+    ) -> Result<(Vec<HeldLease>, Option<LeaseId>), CallError> {
+        match self.node.core.submit_with_timeout(|slot| Input::HeldLeases { slot, filter, after }).await? {
+            Reply::HeldLeases { leases, next } => Ok((leases, next)),
+            other => unreachable!("unexpected reply to a request for held leases: {other:?}"),
         }
     }
 
