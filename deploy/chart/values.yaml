@@ -49,6 +49,8 @@ tls:
   clients: mutual
   # More DNS names and IP addresses in the certificate that members show to clients.
   hosts: []
+  # Certificate revocation lists in PEM, for `clients: mutual`: see docs/guides/chart.md#revoke-a-certificate.
+  crl: ""
 
 # The service for clients.
 service:

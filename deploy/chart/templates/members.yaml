@@ -19,6 +19,9 @@
 {{- if and (or .Values.backup.restoreIfEmpty .Values.backup.abandonHistory) (not .Values.backup.to) }}
 {{- fail "backup.restoreIfEmpty and backup.abandonHistory need a destination: set backup.to" }}
 {{- end }}
+{{- if and .Values.tls.crl (ne .Values.tls.clients "mutual") }}
+{{- fail "tls.crl has no effect, because members check no client certificates: set tls.clients to mutual, or remove it" }}
+{{- end }}
 {{- if and (hasPrefix "file:" .Values.backup.to) (not .Values.backup.claim) }}
 {{- fail "backup.to names a directory: set backup.claim to a volume that all members share" }}
 {{- end }}
@@ -116,6 +119,9 @@ spec:
             - { name: server, mountPath: /etc/folkmoot/server }
             - { name: client, mountPath: /etc/folkmoot/client }
             {{- end }}
+            {{- if .Values.tls.crl }}
+            - { name: revoked, mountPath: /etc/folkmoot/revoked }
+            {{- end }}
             {{- if .Values.auth.enabled }}
             - { name: auth, mountPath: /etc/folkmoot/auth }
             - { name: passwords, mountPath: /etc/folkmoot/passwords }
@@ -161,6 +167,9 @@ spec:
             - --trusted-ca-file=/etc/folkmoot/server/ca.crt
             - --client-cert-auth
             {{- end }}
+            {{- if .Values.tls.crl }}
+            - --client-crl-file=/etc/folkmoot/revoked/crl.pem
+            {{- end }}
             {{- if .Values.backup.to }}
             - --backup-to={{ .Values.backup.to }}
             - --backup-interval={{ .Values.backup.interval }}
@@ -199,6 +208,9 @@ spec:
         {{- if ne .Values.tls.clients "none" }}
         - { name: server, secret: { secretName: {{ $name }}-server, defaultMode: 0440 } }
         - { name: client, secret: { secretName: {{ $name }}-root, defaultMode: 0440 } }
+        {{- end }}
+        {{- if .Values.tls.crl }}
+        - { name: revoked, configMap: { name: {{ $name }}-revoked } }
         {{- end }}
         {{- if .Values.auth.enabled }}
         - name: auth

@@ -4,10 +4,12 @@ import base64
 import json
 import re
 import textwrap
+from types import SimpleNamespace
 
 import pytest
-from harness import FOLKMOOT, ROOT
+from harness import FOLKMOOT, ROOT, until
 from deployment import CHART, Kubernetes, Machine, release, run, tool
+from test_login_lifetime import console
 
 FEATURES = (
     "--set=agent.enabled=true,agent.tokenSecret=tokens,monitoring.dashboard=true,importArgs={--follow},"
@@ -66,6 +68,8 @@ def test_the_binary_has_every_setting_that_a_deployment_uses(site):
         ("image.digest=latest", "digest"),
         ("backup.restoreIfEmpty=true", "set backup.to"),
         ("backup.too=s3://b", "too"),
+        ("tls.crl=revoked.pem", "crl"),
+        ("tls.clients=server,tls.crl=-----BEGIN X509 CRL-----", "tls.crl has no effect"),
         ("backup.to=file:///var/backups/folkmoot", "set backup.claim"),
         ("agent.enabled=true", "tokenSecret is required"),
         ("auth.serviceAccounts.enabled=true", "set auth.serviceAccounts.rules"),
@@ -93,6 +97,49 @@ def test_another_chart_depends_on_this_one_as_the_guide_shows(site):
     assert "value: http://shop-folkmoot-0.shop-folkmoot-members.default.svc.cluster.local:2379," in text
     assert "{ name: shop-folkmoot-passwords, key: root }" in text
     assert "kind: Secret\nmetadata:\n  name: shop-folkmoot-passwords\n" in text
+
+
+def test_the_console_needs_no_copy_of_root_and_the_guide_revokes_one(site):
+    guide = (ROOT / "docs/guides/chart.md").read_text()
+    script = re.search(r"```bash\n(.*?)```", guide.partition("### Revoke a certificate")[2], re.S)[1]
+    for name, data in re.findall(r"name: store-folkmoot-(\S+)\n(?:  .*\n)*data: (\{.*\})", render()):
+        for entry, content in json.loads(data).items():
+            (site.folder / f"{name}.{entry}").write_bytes(base64.b64decode(content))
+    (site.folder / "old.crt").write_bytes((site.folder / "root.tls.crt").read_bytes())
+    tools = 'kubectl() { entry=${5##*.}; base64 -w0 "client-ca.tls.${entry%?}"; }; helm() { :; }'
+    site.run("-ec", f"{tools}\n{script}", program="bash")
+    text = render(f"--set-file=tls.crl={site.folder / 'revoked.pem'}")
+    assert "--client-crl-file=/etc/folkmoot/revoked/crl.pem" in text
+
+    (site.folder / "password").write_text("secret")
+    (site.folder / "users.json").write_text(json.dumps({"root": {"password-file": "password"}}))
+    member = site.member()
+    url = f"https://localhost:{member.endpoint.rpartition(':')[2]}"
+    flags = [f"--listen-client-urls={url}", f"--advertise-client-urls={url}", "--auth-file=users.json"]
+    flags += ["--cert-file=server.tls.crt", "--key-file=server.tls.key", "--trusted-ca-file=server.ca.crt"]
+    flags += ["--client-cert-auth"]
+    pod = {"FOLKMOOT_ENDPOINTS": url, "FOLKMOOT_CACERT": "root.ca.crt"}
+    pod |= {"FOLKMOOT_CERT": "root.tls.crt", "FOLKMOOT_KEY": "root.tls.key"}
+    member.launch(*flags)
+    until(lambda: "User: root" in site.run("whoami", env=pod))
+
+    # In the pod, the console has the certificate of root, but a browser gets nothing from it.
+    address = site.address()
+    site.spawn(FOLKMOOT, "console", f"--listen={address}", log=site.folder / "console.log", env=pod)
+    browser = SimpleNamespace(url=f"http://{address}")
+    _, cookie = until(lambda: console(browser, "login", {"user": "root", "password": "secret"}))
+    assert console(browser, "cluster/status", {}, cookie)[0]["members"]
+    with pytest.raises(OSError, match="401"):
+        console(browser, "cluster/status", {})
+
+    passwd = f"echo new | {FOLKMOOT} user passwd root --interactive=false"
+    assert "certificate for root still logs in" in site.run("-c", passwd, program="sh", env=pod)
+    member.stop()
+    (site.folder / "crl.pem").write_text(json.loads(re.search(r"crl.pem: (.*)", text)[1]))
+    member.launch(*flags, "--client-crl-file=crl.pem")
+    as_server = pod | {"FOLKMOOT_CERT": "server.tls.crt", "FOLKMOOT_KEY": "server.tls.key"}
+    until(lambda: site.run("auth", "status", env=as_server))
+    assert "revoked" in site.run("whoami", env=pod, fails=True).lower()
 
 
 def with_issuers(*issuers):
