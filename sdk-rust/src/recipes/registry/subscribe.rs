@@ -384,6 +384,7 @@ mod tests {
             let shared = Arc::new(Shared {
                 pid,
                 service: "gw".to_owned(),
+                environment_field: String::new(),
                 engine,
                 revision: 1_i64.into(),
                 picks: PickMeter::new("gw"),
