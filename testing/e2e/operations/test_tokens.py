@@ -4,6 +4,7 @@ import base64
 import json
 import re
 import time
+import urllib.request
 
 from harness import b64, until
 from issuer import ROOT_LOGIN, SUBJECT, Issuer, log_in, login_refusal, open_watch, refusal, start
@@ -75,10 +76,14 @@ def test_s_18_a_revocation_ends_the_leases_that_no_valid_login_holds_and_a_rotat
     old = create_token(first, "old", "1d", role="shop")
     new = create_token(first, "new", "1d", role="shop")
 
-    def lock(name, member):
+    def spawn(name, member, *words):
         (site.folder / name).write_text(old)
         env = {"FOLKMOOT_ENDPOINTS": member.endpoint, "FOLKMOOT_USER": "token", "FOLKMOOT_PASSWORD_FILE": name}
-        return site.spawn(site.folkmoot, "lock", "--ttl=3600", f"shop/{name}", log=site.folder / f"{name}.log", env=env)
+        return site.spawn(site.folkmoot, *words, log=site.folder / f"{name}.log", env=env)
+
+    def consul(path, body=b""):
+        request = urllib.request.Request(f"http://{agent}/v1/{path}", body, method="PUT")
+        return json.load(urllib.request.urlopen(request))
 
     def leased_key(name):
         login = log_in(second, old, "token")
@@ -90,12 +95,21 @@ def test_s_18_a_revocation_ends_the_leases_that_no_valid_login_holds_and_a_rotat
         found = first.call("kv/range", root, key=b64("shop/"), range_end=b64("shop0"))
         return {base64.b64decode(kv["key"]).decode().split("/")[1] for kv in found.get("kvs", [])}
 
-    stolen = lock("stolen", second)
-    rotated = lock("rotated", third)
+    # An agent renews a session only when its application asks, so just its new login can keep the lease.
+    for prefix in "consul/", "services/":
+        first.run(ROOT_LOGIN, "role", "grant-permission", "shop", "readwrite", prefix, "--prefix")
+    agent = site.address()
+    listeners = [f"--http-listen={agent}", "--dns-listen=off", "--xds-listen=off"]
+    spawn("agent", second, "agent", *listeners, "--data-dir=agent-data", "--kv-prefix=consul/", "--kv-writes")
+    session = until(lambda: consul("session/create", b'{"TTL": "1h", "NodeChecks": []}'))["ID"]
+
+    stolen = spawn("stolen", second, "lock", "--ttl=3600", "shop/stolen")
+    rotated = spawn("rotated", third, "lock", "--ttl=3600", "shop/rotated")
     abandoned = leased_key("abandoned")
     third.run(f"--user=token:{new}", "lease", "keep-alive", "--once", leased_key("adopted"))
     until(lambda: len(names()) == 4)
-    (site.folder / "rotated").write_text(new)
+    for name in "rotated", "agent":
+        (site.folder / name).write_text(new)
 
     output = first.run(ROOT_LOGIN, "token", "revoke", "old")
 
@@ -106,6 +120,7 @@ def test_s_18_a_revocation_ends_the_leases_that_no_valid_login_holds_and_a_rotat
     assert names() == {"rotated", "adopted"} and rotated.poll() is None
     for kv in first.call("kv/range", root, key=b64("shop/"), range_end=b64("shop0"))["kvs"]:
         assert int(first.call("lease/timetolive", root, ID=kv["lease"])["TTL"]) > 3000
+    assert consul(f"session/renew/{session}")
 
 
 def test_each_command_that_takes_access_away_lists_what_stays(site):
