@@ -4,9 +4,10 @@
 //! attribute.
 
 use folkmoot_client::KeyValue;
-use folkmoot_client::recipes::registry::{self, Health, Instance, Layout};
+use folkmoot_client::recipes::registry::{self, Instance, Layout};
 
-use crate::state::{Knowledge, Original};
+use crate::state::{Knowledge, LeftOut, Original};
+use crate::trust::Screen;
 use crate::{Error, Result};
 
 /// The attribute of a copy that has the name of its link.
@@ -47,19 +48,9 @@ pub(crate) fn original(mut instance: Instance, address_attribute: Option<&str>) 
     }
 
     if std::mem::take(&mut instance.is_expired) {
-        degrade(&mut instance, EXPIRED);
+        instance.make_last_resort(EXPIRED);
     }
     Some(Ok(Box::new(instance)))
-}
-
-/// Makes a healthy instance a last resort.
-fn degrade(instance: &mut Instance, reason: &str) {
-    if instance.health == Health::Up {
-        instance.health = Health::Degraded;
-        reason.clone_into(&mut instance.reason);
-        // Any time would differ between leaders, and so cause writes.
-        instance.since_ms = 0;
-    }
 }
 
 /// Returns whether a key and its value are a copy of this link.
@@ -85,20 +76,22 @@ pub(crate) struct Template<'a> {
     pub namespace: &'a str,
     pub lease: i64,
     pub ttl_seconds: u64,
+    pub screen: Screen<'a>,
 }
 
 impl Template<'_> {
-    /// Decides on the key of an original, which may be gone. Also returns the reason if the original is left out.
+    /// Decides on the key of an original, which may be gone. Also returns what is left out of it.
     pub fn decide(
         &self,
         knowledge: Knowledge,
         original: Option<&Original>,
         stored: Option<&KeyValue>,
-    ) -> (Action, Option<String>) {
+    ) -> (Action, Option<LeftOut>) {
         if stored.is_some_and(|kv| !belongs_to(kv, self.link)) {
             return (
                 Action::Keep,
-                original.map(|_| "another client has registered the id of its copy".into()),
+                original
+                    .map(|_| LeftOut::Instance("another client has registered the id of its copy".into())),
             );
         }
 
@@ -114,13 +107,20 @@ impl Template<'_> {
         };
 
         let removal = if stored.is_some() { Action::Delete } else { Action::Keep };
-        let value = match wanted {
-            Ok(Some(copy)) => encode(copy, stored),
+        let mut copy = match wanted {
+            Ok(Some(copy)) => copy,
             Ok(None) => return (removal, None),
-            Err(reason) => return (removal, Some(reason)),
+            Err(reason) => return (removal, Some(LeftOut::Instance(reason))),
         };
+        // A stored copy is screened too, because its writer may have had other settings.
+        let removed = match self.screen.apply(&mut copy) {
+            Ok(removed) => removed,
+            Err(reason) => return (removal, Some(LeftOut::Instance(reason.to_owned()))),
+        };
+
+        let value = encode(copy, stored);
         let is_stored = stored.is_some_and(|kv| kv.value == value && kv.lease == self.lease);
-        (if is_stored { Action::Keep } else { Action::Put(value) }, None)
+        (if is_stored { Action::Keep } else { Action::Put(value) }, removed.map(LeftOut::Part))
     }
 
     /// Returns the copy of an instance, or the reason why the registry wouldn't accept it.
@@ -130,7 +130,7 @@ impl Template<'_> {
         copy.ttl = self.ttl_seconds;
         self.namespace.clone_into(&mut copy.namespace);
         if is_drained {
-            degrade(&mut copy, DRAINED);
+            copy.make_last_resort(DRAINED);
         }
 
         copy.check_for_group().map_err(|error| error.message().to_owned())?;
@@ -142,7 +142,7 @@ impl Template<'_> {
 fn last_known(stored: &KeyValue) -> Option<Instance> {
     let mut copy = registry::read(stored)?;
     copy.health = registry::reported_health(&stored.value).unwrap_or(copy.health);
-    degrade(&mut copy, UNREACHABLE);
+    copy.make_last_resort(UNREACHABLE);
     Some(copy)
 }
 
@@ -160,11 +160,23 @@ fn encode(mut copy: Instance, stored: Option<&KeyValue>) -> Vec<u8> {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
+    use folkmoot_client::recipes::registry::Health;
     use proptest::prelude::*;
 
     use super::*;
+    use crate::Trust;
 
-    const TEMPLATE: Template = Template { link: "west", namespace: "copies", lease: 7, ttl_seconds: 600 };
+    static TRUST: Trust = Trust {
+        gateway_tags: BTreeSet::new(),
+        host_names: BTreeSet::new(),
+        gateway_prefixes: Vec::new(),
+        ignores_gateway_tags: false,
+    };
+    const SCREEN: Screen = Screen { trust: &TRUST, is_source_local: false };
+    const TEMPLATE: Template =
+        Template { link: "west", namespace: "copies", lease: 7, ttl_seconds: 600, screen: SCREEN };
     const CURRENT: Knowledge = Knowledge::Current { is_drained: false };
 
     fn record(value: Vec<u8>) -> KeyValue {
@@ -235,6 +247,32 @@ mod tests {
         assert_eq!((&*copy.id, &*copy.zone, &*copy.attrs[ORIGIN_ATTRIBUTE]), ("a@west", "z", "west"));
         assert!(belongs_to(&stored, "west") && !belongs_to(&stored, "est"));
         assert_eq!(original(copy, None), None);
+    }
+
+    #[test]
+    fn only_an_instance_that_was_up_is_a_last_resort_and_only_until_its_source_is_back() {
+        let is_last_resort =
+            |stored: &Option<KeyValue>| registry::read(stored.as_ref().unwrap()).unwrap().is_last_resort();
+        for knowledge in [Knowledge::Unreachable, Knowledge::Current { is_drained: true }] {
+            for health in [Health::Up, Health::Degraded] {
+                let original = api(health);
+                let during = settle(knowledge, Some(&original), settle(CURRENT, Some(&original), None));
+                assert_eq!(is_last_resort(&during), health == Health::Up);
+                assert!(!is_last_resort(&settle(CURRENT, Some(&original), during)));
+            }
+        }
+    }
+
+    #[test]
+    fn a_copy_of_a_more_trusting_leader_is_screened_even_without_the_source() {
+        let screened = |instance: Instance| {
+            let copy = TEMPLATE.copy(&instance.id("a"), false).unwrap();
+            let stored = settle(Knowledge::Unreachable, None, Some(record(encode(copy, None))))?;
+            Some(registry::read(&stored)?.tags)
+        };
+        let routed = Instance::new("api", "10.0.0.1:80").tag("t").tag("urlprefix-/pay");
+        assert_eq!(screened(routed), Some(vec!["t".to_owned()]));
+        assert_eq!(screened(Instance::new("api", "127.0.0.1:80")), None);
     }
 
     #[test]

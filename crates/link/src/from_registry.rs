@@ -8,7 +8,7 @@ use folkmoot_client::{Client, Get, ViewEvent};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::state::{Original, Originals, SOURCE_BYTES_MAX, State, now_ms};
+use crate::state::{Missing, Original, Originals, SOURCE_BYTES_MAX, Source, State, now_ms};
 use crate::{Error, Link, Result, copy};
 
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
@@ -58,6 +58,7 @@ impl<'a> Reader<'a> {
             source.is_drained = probe.is_drained;
             source.is_partial = view.registered().is_partial();
             source.load(originals, start_ms);
+            source.missing = self.missing(source);
         });
 
         let progress = Mutex::new(Progress { revision: view.registered().revision(), is_connected: true });
@@ -70,12 +71,25 @@ impl<'a> Reader<'a> {
     /// Returns the name of a key, with the original that it has now. Returns `None` if the key isn't selected.
     fn original(&self, view: &ServiceView, key: &[u8]) -> Option<(String, Option<Original>)> {
         let (service, id) = self.layout.names(key)?;
-        if !self.link.services.is_empty() && !self.link.services.contains(service) {
+        if !self.link.selects(service) {
             return None;
         }
         let attribute = self.link.address_attribute.as_deref();
         let original = view.instance(key).and_then(|instance| copy::original(instance, attribute));
         Some((format!("{service}/{id}"), original))
+    }
+
+    /// A registry knows a service only by its instances, so a misspelled name looks like a service that is down.
+    fn missing(&self, source: &Source) -> Missing {
+        if self.link.services.is_empty() && source.len() == 0 {
+            return Missing::from([(
+                self.layout.namespace().to_owned(),
+                "the source has no instance in this namespace",
+            )]);
+        }
+        let absent =
+            self.link.services.iter().filter(|name| source.below(&format!("{name}/")).next().is_none());
+        absent.map(|name| (name.clone(), "the source has no instance of this service")).collect()
     }
 
     async fn apply_changes(
@@ -99,6 +113,7 @@ impl<'a> Reader<'a> {
                             source.set(name, original);
                         }
                         source.is_partial = view.registered().is_partial();
+                        source.missing = self.missing(source);
                     });
                     progress.lock().revision = view.registered().revision();
                 }

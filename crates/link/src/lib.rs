@@ -8,17 +8,20 @@
 //! - A link changes only its own copies, and a copy is never copied again.
 //! - A copy is removed only because the source was read without it, or has been unreachable for the set time.
 //! - A new leader inherits the lease of the copies, so it writes only those that differ.
+//! - The source is untrusted: a copy has only what `trust` accepts.
 //! - Whatever isn't copied is counted in the link's [`Status`], with a reason.
 
 mod copy;
 mod from_kubernetes;
 mod from_registry;
 mod replica;
+mod services;
 mod slices;
 mod state;
 mod status;
 mod to_kubernetes;
 mod to_registry;
+mod trust;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -29,6 +32,8 @@ use folkmoot_kubernetes::Api;
 
 pub use self::copy::ORIGIN_ATTRIBUTE;
 pub use self::status::{LINKS_PREFIX, Omission, Status, delete};
+pub use self::trust::Trust;
+use self::trust::{Reach, Screen};
 
 /// A failure of a link, or an invalid setting.
 #[derive(Debug, thiserror::Error)]
@@ -66,6 +71,8 @@ pub struct Link {
     pub address_attribute: Option<String>,
     /// How long copies outlast the last contact with the source.
     pub expire_after: Duration,
+    /// What the copies in the local store may have, beyond what is safe from any source.
+    pub trust: Trust,
 }
 
 /// The other end of a link.
@@ -79,7 +86,7 @@ pub enum Direction {
         /// The namespace in that cluster.
         namespace: String,
     },
-    /// The EndpointSlices of a Kubernetes namespace.
+    /// The Services of a Kubernetes namespace.
     FromKubernetes(Kubernetes),
     /// Services without a selector in a Kubernetes namespace.
     ToKubernetes(Kubernetes),
@@ -109,6 +116,15 @@ impl Link {
             ));
         }
 
+        if self.trust.gateway_prefixes.iter().any(|prefix| prefix.trim() != prefix || prefix.is_empty()) {
+            return refuse("--gateway-tag-prefix must not be empty, or begin or end with a space".into());
+        }
+        if let Some(name) = self.trust.services().find(|name| !self.selects(name)) {
+            return refuse(format!(
+                "an exception is for a service that --service doesn't select name={name:?}"
+            ));
+        }
+
         let local = Layout::of(&self.namespace);
         local.check()?;
         let writes_locally = !matches!(self.direction, Direction::ToKubernetes(_));
@@ -130,6 +146,23 @@ impl Link {
             )),
             None => Ok(()),
         }
+    }
+
+    /// Returns whether the link copies a service, if its source has it.
+    fn selects(&self, service: &str) -> bool {
+        self.services.is_empty() || self.services.contains(service)
+    }
+
+    /// Returns the filter for the copies in the local store.
+    fn screen(&self) -> Screen<'_> {
+        let is_source_local = match &self.direction {
+            Direction::FromCluster { endpoints, .. } => {
+                endpoints.iter().all(|endpoint| Reach::of_address(endpoint) == Reach::Loopback)
+            }
+            // `kubectl proxy` is on loopback, and the pods aren't.
+            Direction::FromKubernetes(_) | Direction::ToKubernetes(_) => false,
+        };
+        Screen { trust: &self.trust, is_source_local }
     }
 
     /// Runs one replica until `stop` completes, and then resigns. The copies stay for the next leader.

@@ -189,10 +189,7 @@ fn next_status(stored: &Status, revision: i64, state: &State, leader: String) ->
     let omitted = source.is_partial.then(too_large).or_else(|| destination.omitted.clone());
     let omission = omitted.map(|(count, example)| match &stored.omission {
         Some(earlier) => Omission { count, example, ..*earlier },
-        None => {
-            tracing::warn!(count, example, "link leaves instances out");
-            Omission { count, example, since_ms: now_ms, revision: revision + 1 }
-        }
+        None => Omission { count, example, since_ms: now_ms, revision: revision + 1 },
     });
 
     let cannot_read = source.lasting_failure().map(|error| format!("cannot read the source: {error}"));

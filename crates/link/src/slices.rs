@@ -7,13 +7,16 @@ use folkmoot_client::recipes::registry::{Health, Instance};
 use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::state::{Original, Originals};
+use crate::trust::Reach;
 
 /// Kubernetes' label for the Service of a slice.
 pub(crate) const SERVICE_LABEL: &str = "kubernetes.io/service-name";
 /// Has the name of the link on every object that a link has made.
 pub(crate) const LINK_LABEL: &str = "folkmoot.io/link";
-/// On a Service, names the port that becomes the main port of its instances.
-const PORT_LABEL: &str = "folkmoot.io/port";
+/// Kubernetes' label for the writer of a slice, and its value for all links.
+pub(crate) const MANAGER_LABEL: &str = "endpointslice.kubernetes.io/managed-by";
+pub(crate) const LINK_MANAGER: &str = "link.folkmoot.io";
+const TERMINATING: &str = "the pod is terminating";
 /// The name of the Service port that leads to each instance's main port.
 pub(crate) const MAIN_PORT: &str = "default";
 /// Kubernetes' limit for one slice.
@@ -41,7 +44,9 @@ pub(crate) fn is_label_value(text: &str) -> bool {
 }
 
 /// Kubernetes writes `null` for some empty lists.
-fn or_default<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(from: D) -> Result<T, D::Error> {
+pub(crate) fn or_default<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(
+    from: D,
+) -> Result<T, D::Error> {
     Ok(Option::deserialize(from)?.unwrap_or_default())
 }
 
@@ -61,6 +66,7 @@ pub(crate) struct Metadata {
     pub uid: String,
     pub resource_version: String,
     pub labels: BTreeMap<String, String>,
+    pub annotations: BTreeMap<String, String>,
     /// In a list, the token for the next page.
     pub r#continue: String,
 }
@@ -73,6 +79,9 @@ pub(crate) struct Slice {
     pub endpoints: Vec<Endpoint>,
     #[serde(deserialize_with = "or_default")]
     pub ports: Vec<Port>,
+    /// Set in place of the content, by [`Self::compacted`].
+    #[serde(skip)]
+    is_too_large: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -132,12 +141,31 @@ impl Port {
     }
 }
 
+/// Returns the first port that a gateway can call, or else the first of any protocol.
+pub(crate) fn first_port(ports: &[Port]) -> Option<&Port> {
+    let is_tcp = |port: &&Port| port.protocol.as_deref().is_none_or(|protocol| protocol == "TCP");
+    ports.iter().find(is_tcp).or(ports.first())
+}
+
 impl Slice {
     /// Returns the name of its Service, unless it has none, or a link has written it.
     pub fn service(&self) -> Option<&str> {
         let labels = &self.metadata.labels;
         let name = labels.get(SERVICE_LABEL).filter(|name| is_dns_label(name))?;
-        (!labels.contains_key(LINK_LABEL)).then_some(name)
+        labels.get(MANAGER_LABEL).is_none_or(|manager| manager != LINK_MANAGER).then_some(name)
+    }
+
+    /// Returns the parts that its originals need.
+    pub fn compacted(mut self) -> Self {
+        if !self.is_plausible() {
+            return Self { is_too_large: true, ..Self::default() };
+        }
+        // Kubernetes gives further addresses no meaning.
+        for endpoint in &mut self.endpoints {
+            endpoint.addresses.truncate(1);
+            endpoint.addresses.shrink_to_fit();
+        }
+        Self { metadata: Metadata::default(), ..self }
     }
 
     /// Returns an upper bound for the memory of its originals.
@@ -159,39 +187,30 @@ impl Slice {
             && self.endpoints.iter().all(is_plausible)
             && self.ports.len() <= PORTS_MAX
             && self.ports.iter().all(|port| port.name.len() <= LABEL_BYTES_MAX)
+            && self.ports.iter().flat_map(|port| port.protocol.iter().chain(&port.app_protocol)).all(is_short)
     }
 
-    /// Returns the main port. The order of a slice's ports is arbitrary, so their names decide.
-    fn main_port(&self) -> Result<Option<&Port>, &'static str> {
-        let mut ports = self.ports.iter().filter(|port| port.port.is_some());
-        if let Some(name) = self.metadata.labels.get(PORT_LABEL) {
-            let port = ports.find(|port| port.name == *name);
-            return port.map(Some).ok_or("it lacks the port that the label folkmoot.io/port names");
+    /// Returns the main port, which the Service names unless it has no ports.
+    ///
+    /// # Errors
+    /// The slice lacks it. Kubernetes puts the pods without a named target port into slices of their own.
+    fn main_port(&self, name: Option<&str>) -> Result<Option<&Port>, &'static str> {
+        let Some(name) = name else { return Ok(first_port(&self.ports)) };
+        let port = self.ports.iter().find(|port| port.name == name && port.port.is_some());
+        port.map(Some).ok_or("it lacks the main port of its Service")
+    }
+
+    /// Returns why none of its endpoints can be read.
+    fn defect(&self) -> Option<&'static str> {
+        if self.is_too_large {
+            return Some("the EndpointSlice is too large");
         }
-
-        Ok(ports.min_by_key(|port| {
-            let is_tcp = port.protocol.as_deref().is_none_or(|protocol| protocol == "TCP");
-            let usual = ["http", "grpc", "https"].iter().position(|name| *name == port.name);
-            (!is_tcp, usual.unwrap_or(usize::MAX), &port.name)
-        }))
+        let has_invalid_port = self.ports.iter().any(|port| port.port.is_some() && port.number().is_none());
+        has_invalid_port.then_some("the EndpointSlice has an invalid port number")
     }
 
-    /// Returns its endpoints, by `<service>/<address>:<port>`.
-    pub fn originals(&self, service: &str) -> Originals {
-        let omitted = |reason| {
-            let name: String = self.metadata.name.chars().take(NAME_BYTES_MAX).collect();
-            Originals::from([(format!("{service}/{name}"), Err(reason))])
-        };
-        let main_port = match self.main_port() {
-            _ if self.endpoints.is_empty() => return Originals::new(),
-            _ if !self.is_plausible() => return omitted("the EndpointSlice is too large"),
-            _ if self.ports.iter().any(|port| port.port.is_some() && port.number().is_none()) => {
-                return omitted("the EndpointSlice has an invalid port number");
-            }
-            Err(reason) => return omitted(reason),
-            Ok(port) => port,
-        };
-
+    /// Returns what its instances have in common.
+    fn template(&self, service: &str, main_port: Option<&Port>) -> Instance {
         let mut template = Instance::new(service, "");
         template.port = main_port.and_then(Port::number).unwrap_or(0);
         let named = self.ports.iter().filter(|port| !port.name.is_empty());
@@ -199,39 +218,79 @@ impl Slice {
         if main_port.is_some_and(Port::is_grpc) {
             template = template.attr("protocol", "grpc");
         }
-
-        let mut originals = Originals::new();
-        for instance in self.endpoints.iter().filter_map(|endpoint| endpoint.instance(&template)) {
-            add_original(&mut originals, format!("{service}/{}", instance.id), Ok(Box::new(instance)));
-        }
-        originals
+        template
     }
 }
 
-/// Adds an original. An endpoint can be in two slices for a moment, or pass to a new pod; the ready one counts then.
-pub(crate) fn add_original(originals: &mut Originals, name: String, original: Original) {
-    let is_up = |known: &Original| known.as_ref().is_ok_and(|instance| instance.health == Health::Up);
-    if !originals.get(&name).is_some_and(is_up) {
+/// Returns the endpoints of a Service by `<service>/<address>:<port>`. `slices` are compacted, and by their names.
+pub(crate) fn originals(
+    service: &str,
+    main_port: Option<&str>,
+    slices: &BTreeMap<String, Slice>,
+) -> Originals {
+    let usable =
+        slices.values().filter(|slice| slice.defect().is_none() && slice.main_port(main_port).is_ok());
+    let has_ready = usable.flat_map(|slice| &slice.endpoints).any(|endpoint| endpoint.conditions.is_ready());
+
+    let mut originals = Originals::new();
+    for (name, slice) in slices {
+        if let Some(reason) = slice.defect() {
+            let name: String = name.chars().take(NAME_BYTES_MAX).collect();
+            originals.insert(format!("{service}/{name}"), Err(reason));
+            continue;
+        }
+
+        let template = slice.main_port(main_port).map(|port| slice.template(service, port));
+        for endpoint in &slice.endpoints {
+            let Some(host) = endpoint.addresses.first() else { continue };
+            let original =
+                template.clone().map(|template| Box::new(endpoint.instance(template, host, has_ready)));
+            let id = original.as_ref().map_or(host, |instance| &instance.id);
+            add_original(&mut originals, format!("{service}/{id}"), original);
+        }
+    }
+    originals
+}
+
+/// Adds an original. An endpoint can be in two slices for a moment, or pass to a new pod; the serving one counts then.
+fn add_original(originals: &mut Originals, name: String, original: Original) {
+    let takes_calls = |known: &Original| known.as_ref().is_ok_and(|instance| instance.takes_calls());
+    if !originals.get(&name).is_some_and(takes_calls) {
         originals.insert(name, original);
     }
 }
 
+/// In Kubernetes' API, `ready` and `serving` are true unless they are set, and `terminating` is false.
+impl Conditions {
+    fn is_ready(self) -> bool {
+        self.ready != Some(false) && self.terminating != Some(true)
+    }
+
+    fn serves_while_terminating(self) -> bool {
+        self.serving != Some(false) && self.terminating == Some(true)
+    }
+}
+
 impl Endpoint {
-    fn instance(&self, template: &Instance) -> Option<Instance> {
-        let mut instance = template.clone();
-        // Kubernetes gives further addresses no meaning.
-        instance.host.clone_from(self.addresses.first()?);
+    /// `has_ready` is whether any endpoint of the Service is ready.
+    fn instance(&self, mut instance: Instance, host: &str, has_ready: bool) -> Instance {
+        host.clone_into(&mut instance.host);
         instance.id = instance.addr();
         instance.zone = self.zone.clone().unwrap_or_default();
 
         // A slice doesn't tell a new pod from a failed one, and a new one must not count as a failure.
         let (health, reason) = match self.conditions {
-            Conditions { terminating: Some(true), .. } => (Health::Draining, "the pod is terminating"),
+            Conditions { terminating: Some(true), .. } => (Health::Draining, TERMINATING),
             Conditions { ready: Some(false), .. } => (Health::Starting, "the pod is not ready"),
             _ => (Health::Up, ""),
         };
-        instance.health = health;
-        reason.clone_into(&mut instance.reason);
+        // Beside a ready pod it must drain, because some gateways also call degraded instances.
+        if !has_ready && self.conditions.serves_while_terminating() {
+            instance.make_last_resort(TERMINATING);
+        } else {
+            instance.health = health;
+            reason.clone_into(&mut instance.reason);
+        }
 
         if let Some(target) = &self.target_ref {
             instance.incarnation.clone_from(&target.uid);
@@ -240,7 +299,7 @@ impl Endpoint {
         if let Some(node) = &self.node_name {
             instance = instance.attr("kubernetes-node", node);
         }
-        Some(instance)
+        instance
     }
 }
 
@@ -254,17 +313,14 @@ pub(crate) struct WantedSlice {
     pub endpoints: Vec<Endpoint>,
 }
 
-/// Returns the address of an instance, or the reason why Kubernetes would reject it, and its whole slice with it.
+/// Returns the address of an instance, or the reason why it can't be an endpoint.
 pub(crate) fn endpoint_address(instance: &Instance) -> Result<IpAddr, &'static str> {
     let ip =
         instance.host.parse::<IpAddr>().map_err(|_| "Kubernetes needs an IP address, not a host name")?;
     let ip = ip.to_canonical();
-    let is_link_local = match ip {
-        IpAddr::V4(ip) => ip.is_link_local(),
-        IpAddr::V6(ip) => ip.is_unicast_link_local(),
-    };
-    if ip.is_loopback() || ip.is_unspecified() || ip.is_multicast() || is_link_local {
-        return Err("Kubernetes rejects loopback, link-local and multicast addresses");
+    // Kubernetes rejects most of these, and pods must not be led to the others.
+    if Reach::of_ip(ip) != Reach::Network {
+        return Err("its address is loopback, link-local, multicast or a metadata service");
     }
     if ports_of(instance).next().is_none() {
         return Err("it has no port that a Service can name");
@@ -325,61 +381,31 @@ mod tests {
     use std::collections::BTreeSet;
 
     use proptest::prelude::*;
-    use serde_json::json;
 
     use super::*;
 
-    fn slice(labels: serde_json::Value) -> Slice {
-        serde_json::from_value(json!({
-            "metadata": {"name": "api-x", "labels": labels},
-            "ports": [
-                {"name": "admin", "port": 9000, "protocol": "TCP"},
-                {"name": "http", "port": 8080, "protocol": "TCP"},
-                {"name": "rpc", "port": 7000, "appProtocol": "grpc"},
-            ],
-            "endpoints": [
-                {"addresses": ["10.0.0.1"], "conditions": {}, "zone": "a", "targetRef": {"name": "api-1"}},
-                {"addresses": ["10.0.0.2"], "conditions": {"ready": false}},
-                {"addresses": ["fd00::3"], "conditions": {"ready": true, "terminating": true}},
-                {"addresses": ["10.0.0.1"], "conditions": {"ready": false, "terminating": true}},
-            ],
-        }))
-        .unwrap()
+    #[test]
+    fn no_local_address_becomes_an_endpoint() {
+        let address = |address: &str| endpoint_address(&Instance::new("api", address));
+        let local =
+            "127.0.0.1 [::ffff:127.0.0.1] [::127.0.0.1] [64:ff9b::169.254.0.1] [fd00:ec2::254] localhost";
+        for host in local.split(' ') {
+            assert!(address(&format!("{host}:80")).is_err(), "{host}");
+        }
+        assert_eq!(address("[::ffff:10.0.0.1]:80"), Ok([10, 0, 0, 1].into()));
     }
 
     #[test]
-    fn endpoints_keep_their_state_zone_and_ports() {
-        let originals = slice(json!({})).originals("api");
-
-        let health = |name: &str| originals[name].as_ref().unwrap().health;
-        assert_eq!(health("api/10.0.0.1:8080"), Health::Up);
-        assert_eq!(health("api/10.0.0.2:8080"), Health::Starting);
-        assert_eq!(health("api/[fd00::3]:8080"), Health::Draining);
-        let first = originals["api/10.0.0.1:8080"].as_ref().unwrap();
-        assert_eq!(
-            (&*first.zone, first.ports["admin"], &*first.attrs["kubernetes-pod"]),
-            ("a", 9000, "api-1")
-        );
-    }
-
-    #[test]
-    fn a_label_selects_the_main_port() {
-        let originals = slice(json!({PORT_LABEL: "rpc"})).originals("api");
-        assert_eq!(originals["api/10.0.0.1:7000"].as_ref().unwrap().attrs["protocol"], "grpc");
-        assert!(slice(json!({PORT_LABEL: "none"})).originals("api")["api/api-x"].is_err());
-    }
-
-    #[test]
-    fn an_invalid_port_leaves_out_only_its_own_slice() {
-        let bad = json!({"metadata": {"name": "x"}, "ports": [{"port": 70000}], "endpoints": [{"addresses": ["::1"]}]});
-        let list: List<Slice> = serde_json::from_value(json!({"metadata": {}, "items": [bad]})).unwrap();
-        assert!(list.items[0].originals("api")["api/x"].is_err());
-    }
-
-    #[test]
-    fn a_slice_that_a_link_has_written_is_not_read_back() {
-        assert_eq!(slice(json!({SERVICE_LABEL: "api"})).service(), Some("api"));
-        assert_eq!(slice(json!({SERVICE_LABEL: "api", LINK_LABEL: "other"})).service(), None);
+    fn a_last_resort_is_ready_only_while_no_instance_is_up() {
+        let is_ready_beside = |health| {
+            let mut last_resort = Instance::new("api", "10.0.0.1:80");
+            last_resort.make_last_resort("its lease has expired");
+            let other = Instance::new("api", "10.0.0.2:80").health(health);
+            let instances = [([10, 0, 0, 1].into(), last_resort), ([10, 0, 0, 2].into(), other)];
+            slices_of(&instances, &[MAIN_PORT.to_owned()])[0].endpoints[0].conditions.is_ready()
+        };
+        assert!(!is_ready_beside(Health::Up));
+        assert!([Health::Starting, Health::Draining, Health::Down].into_iter().all(is_ready_beside));
     }
 
     proptest! {

@@ -17,11 +17,43 @@ const GRACE: Duration = Duration::from_secs(5);
 pub(crate) const SOURCE_BYTES_MAX: usize = 256 << 20;
 /// Limit of a text in the status. Parts of it come from the source.
 const TEXT_CHARS_MAX: usize = 500;
+/// Number of entries of each kind that the log names, of those that are left out at one time.
+const LOGGED_MAX: usize = 100;
 
 /// An instance of the source, or the reason why it can't be copied.
 pub(crate) type Original = Result<Box<Instance>, &'static str>;
 /// By `<service>/<id>`.
 pub(crate) type Originals = BTreeMap<String, Original>;
+
+/// What the link was asked to copy and can't find, by name, with the reason.
+pub(crate) type Missing = BTreeMap<String, &'static str>;
+
+/// Why an original has no complete copy.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum LeftOut {
+    Instance(String),
+    /// Its copy lacks a tag or another field.
+    Part(String),
+}
+
+/// The reasons for what a writer leaves out, by the names of the originals.
+#[derive(Default)]
+pub(crate) struct Omitted {
+    pub instances: BTreeMap<String, String>,
+    parts: BTreeMap<String, String>,
+}
+
+impl Omitted {
+    pub fn set(&mut self, name: &str, left_out: Option<LeftOut>) {
+        self.instances.remove(name);
+        self.parts.remove(name);
+        match left_out {
+            Some(LeftOut::Instance(reason)) => _ = self.instances.insert(name.to_owned(), reason),
+            Some(LeftOut::Part(reason)) => _ = self.parts.insert(name.to_owned(), reason),
+            None => {}
+        }
+    }
+}
 
 pub(crate) fn now_ms() -> i64 {
     let since_1970 = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
@@ -54,6 +86,7 @@ pub(crate) struct Source {
     pub is_drained: bool,
     /// Whether valid instances are missing for lack of room.
     pub is_partial: bool,
+    pub missing: Missing,
     /// The table has all changes that the source had at this time.
     pub read_ms: i64,
     failure: Option<(Instant, String)>,
@@ -66,8 +99,10 @@ pub(crate) struct Destination {
     /// The destination has all changes that the table had at this time.
     pub written_ms: i64,
     pub instances: usize,
-    /// The number of instances that are left out, and the first with its reason.
+    /// The number of services and instances that are left out in whole or in part, and examples with their reasons.
     pub omitted: Option<(usize, String)>,
+    /// The omissions of the last round that the log has.
+    logged: BTreeSet<String>,
     pub failure: Option<String>,
 }
 
@@ -87,6 +122,7 @@ impl State {
             is_read: false,
             is_drained: false,
             is_partial: false,
+            missing: Missing::new(),
             read_ms: status.read_ms,
             failure: None,
             expire_after,
@@ -95,6 +131,7 @@ impl State {
             written_ms: status.synced_ms,
             instances: status.instances,
             omitted: status.omission.as_ref().map(|omission| (omission.count, omission.example.clone())),
+            logged: BTreeSet::new(),
             failure: None,
         };
         Self { source: Mutex::new(source), destination: Mutex::new(destination), has_changed: Notify::new() }
@@ -208,13 +245,35 @@ impl Destination {
         self.failure = outcome.as_ref().err().map(shortened);
     }
 
-    /// Records a round that has written all changes up to `written_ms`. `omitted` has the reasons by name.
-    pub fn note_round(&mut self, written_ms: i64, originals: usize, omitted: &BTreeMap<String, String>) {
+    /// Records a round that has written all changes up to `written_ms`, and logs what it newly leaves out.
+    pub fn note_round(&mut self, written_ms: i64, source: &Source, omitted: &Omitted) {
         self.written_ms = written_ms;
-        self.instances = originals.saturating_sub(omitted.len());
-        let first = omitted.first_key_value();
-        self.omitted = first.map(|(name, reason)| (omitted.len(), shortened(format!("{name}: {reason}"))));
+        self.instances = source.len().saturating_sub(omitted.instances.len());
+
+        let services = describe(&source.missing, "");
+        let instances = describe(&omitted.instances, "");
+        let parts = describe(&omitted.parts, "copied in part, ");
+        // One kind must not hide the others, and a missing service matters most.
+        let all_services = Some(services.join("; ")).filter(|text| !text.is_empty()).map(shortened);
+        let examples = all_services.iter().chain(instances.first()).chain(parts.first());
+        let example = Vec::from_iter(examples.map(String::as_str)).join("; ");
+        let count = source.missing.len() + omitted.instances.len() + omitted.parts.len();
+        self.omitted = (count > 0).then_some((count, example));
+
+        let current = BTreeSet::from_iter([services, instances, parts].concat());
+        for what in current.difference(&self.logged) {
+            tracing::warn!(what, "link leaves something out");
+        }
+        self.logged = current;
     }
+}
+
+/// Returns the first entries as lines. The source has chosen their names.
+fn describe(reasons: &BTreeMap<String, impl AsRef<str>>, prefix: &str) -> Vec<String> {
+    let first = reasons.iter().take(LOGGED_MAX);
+    first
+        .map(|(name, reason)| shortened(format!("{}: {prefix}{}", name.escape_debug(), reason.as_ref())))
+        .collect()
 }
 
 #[cfg(test)]
@@ -244,6 +303,23 @@ mod tests {
         source.note_failure(Instant::now(), "refused");
         assert_eq!(source.knowledge(60_999), Knowledge::Unreachable);
         assert_eq!(source.knowledge(61_000), Knowledge::Expired);
+    }
+
+    #[test]
+    fn a_report_counts_all_omissions_and_names_each_kind() {
+        let mut source = source();
+        source.load(Originals::from_iter(["a/1", "a/2", "a/3"].map(|name| (name.to_owned(), Err("")))), 0);
+        source.missing = Missing::from([("x".to_owned(), "absent"), ("y\n".to_owned(), "absent")]);
+        let mut omitted = Omitted::default();
+        omitted.set("a/1", Some(LeftOut::Instance("earlier".into())));
+        omitted.set("a/1", Some(LeftOut::Part("tag".into())));
+        omitted.set("a/2", Some(LeftOut::Instance("address".into())));
+
+        let mut destination = Destination::default();
+        destination.note_round(0, &source, &omitted);
+
+        let example = r"x: absent; y\n: absent; a/2: address; a/1: copied in part, tag";
+        assert_eq!((destination.instances, destination.omitted), (2, Some((4, example.to_owned()))));
     }
 
     #[test]

@@ -50,17 +50,17 @@ pub struct Status {
     pub instances: usize,
     /// Why the source can't be read, or the destination can't be written.
     pub failure: Option<String>,
-    /// The instances that can't be copied.
+    /// What the link was asked to copy, and doesn't.
     pub omission: Option<Omission>,
 }
 
-/// The instances that a link leaves out.
+/// The services that a link can't find, and the instances that it leaves out in whole or in part.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Omission {
     /// Their number.
     pub count: usize,
-    /// The first of them, with the reason.
+    /// The first of each kind, with their reasons.
     pub example: String,
     /// Since when there have been any.
     pub since_ms: i64,

@@ -14,8 +14,10 @@ use folkmoot_kubernetes::{Method, StatusCode};
 use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 
-use crate::slices::{self, LINK_LABEL, MAIN_PORT, Metadata, SERVICE_LABEL, Slice};
-use crate::state::{Knowledge, State, now_ms};
+use crate::slices::{
+    self, LINK_LABEL, LINK_MANAGER, MAIN_PORT, MANAGER_LABEL, Metadata, SERVICE_LABEL, Slice,
+};
+use crate::state::{Knowledge, Omitted, State, now_ms};
 use crate::status::short_hash;
 use crate::{Error, Kubernetes, Link, Result};
 
@@ -45,9 +47,6 @@ struct Objects {
     service: Option<Value>,
     slices: BTreeMap<String, Slice>,
 }
-
-/// The reasons for leaving instances out, by their names.
-type Omitted = BTreeMap<String, String>;
 
 impl Writer<'_> {
     pub async fn run(self) -> Infallible {
@@ -80,18 +79,15 @@ impl Writer<'_> {
         }
 
         let mut owned = self.list_owned().await?;
-        let mut omitted = Omitted::new();
-        let mut originals = 0;
+        let mut omitted = Omitted::default();
         // The failure of one service must not delay the others.
         let mut outcome = Ok(());
         for service in &self.link.services {
             let objects = owned.remove(service).unwrap_or_default();
-            let omitted_before = omitted.len();
             let instances = match knowledge {
                 Knowledge::Expired => Vec::new(),
                 _ => self.instances(service, &mut omitted),
             };
-            originals += instances.len() + omitted.len() - omitted_before;
             outcome = outcome.and(self.publish(service, &instances, objects, &mut omitted).await);
         }
         for objects in owned.into_values() {
@@ -99,12 +95,13 @@ impl Writer<'_> {
         }
 
         outcome?;
-        self.state.destination.lock().note_round(start_ms, originals, &omitted);
+        let source = self.state.source.lock();
+        let mut destination = self.state.destination.lock();
+        destination.note_round(start_ms, &source, &omitted);
+        if knowledge == Knowledge::Expired {
+            destination.instances = 0;
+        }
         Ok(())
-    }
-
-    fn services_path(&self) -> String {
-        format!("api/v1/namespaces/{}/services", self.kubernetes.namespace)
     }
 
     /// Returns the link's objects, by the name of their Service.
@@ -128,7 +125,7 @@ impl Writer<'_> {
             }
             count_one()
         };
-        self.kubernetes.list(&self.services_path(), &selector, take_service).await?;
+        self.kubernetes.list(&self.kubernetes.services_path(), &selector, take_service).await?;
 
         let take_slice = |slice: Slice| {
             let service = slice.metadata.labels.get(SERVICE_LABEL).cloned().unwrap_or_default();
@@ -149,7 +146,7 @@ impl Writer<'_> {
             });
             match usable {
                 Ok(endpoint) => instances.push(endpoint),
-                Err(reason) => _ = omitted.insert(name.clone(), reason.to_owned()),
+                Err(reason) => _ = omitted.instances.insert(name.clone(), reason.to_owned()),
             }
         }
         instances
@@ -165,7 +162,7 @@ impl Writer<'_> {
     ) -> Result<()> {
         let mut omit_all = |reason: &str| {
             for (_, instance) in instances {
-                omitted.insert(format!("{name}/{}", instance.id), reason.to_owned());
+                omitted.instances.insert(format!("{name}/{}", instance.id), reason.to_owned());
             }
         };
 
@@ -190,7 +187,7 @@ impl Writer<'_> {
                 if let Some(port) = unpublished_port(instance, &port_names) {
                     let reason =
                         format!("its port {port:?} needs a DNS label as its name, and a number of its own");
-                    omitted.insert(format!("{name}/{}", instance.id), reason);
+                    omitted.instances.insert(format!("{name}/{}", instance.id), reason);
                 }
             }
             for slice in wanted {
@@ -226,11 +223,11 @@ impl Writer<'_> {
             return Ok((!is_new).then_some(service));
         }
         if !is_new {
-            let path = format!("{}/{name}", self.services_path());
+            let path = format!("{}/{name}", self.kubernetes.services_path());
             return self.call(Method::PUT, &path, &service).await.map(Some);
         }
 
-        match self.call(Method::POST, &self.services_path(), &service).await {
+        match self.call(Method::POST, &self.kubernetes.services_path(), &service).await {
             Err(Error::Kubernetes(error)) if error.status == Some(StatusCode::CONFLICT) => {
                 Err(Error::Refused("a Service with this name exists, and isn't this link's".into()))
             }
@@ -258,7 +255,7 @@ impl Writer<'_> {
         let owner = &service["metadata"];
         let mut labels = self.labels();
         labels[SERVICE_LABEL] = owner["name"].clone();
-        labels["endpointslice.kubernetes.io/managed-by"] = json!("link.folkmoot.io");
+        labels[MANAGER_LABEL] = json!(LINK_MANAGER);
         let mut slice = json!({
             "apiVersion": "discovery.k8s.io/v1",
             "kind": "EndpointSlice",
@@ -284,7 +281,7 @@ impl Writer<'_> {
             objects.service.and_then(|service| serde_json::from_value(service["metadata"].clone()).ok());
         let slices =
             objects.slices.into_values().map(|slice| (self.kubernetes.slices_path(), slice.metadata));
-        let service = service.map(|metadata: Metadata| (self.services_path(), metadata));
+        let service = service.map(|metadata: Metadata| (self.kubernetes.services_path(), metadata));
 
         for (path, metadata) in slices.chain(service) {
             let options =

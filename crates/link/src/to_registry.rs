@@ -4,7 +4,7 @@
 //! fenced by the leadership, and requires the revision of the record that it replaces.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use folkmoot_client::{Compare, Delete, ErrorKind, Is, Leadership, PrefixView, Pu
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::copy::{Action, Template, belongs_to};
-use crate::state::{Knowledge, SOURCE_BYTES_MAX, State, now_ms};
+use crate::state::{Knowledge, Omitted, SOURCE_BYTES_MAX, State, now_ms};
 use crate::{Error, Link, Result};
 
 /// Stays well within etcd's default of 128 operations per transaction.
@@ -48,7 +48,7 @@ pub(crate) struct Writer<'a> {
     compared_with: Option<(Knowledge, i64)>,
     /// The names to compare in the next round.
     dirty: BTreeSet<String>,
-    omitted: BTreeMap<String, String>,
+    omitted: Omitted,
 }
 
 /// The writes of one transaction.
@@ -73,7 +73,7 @@ impl<'a> Writer<'a> {
             renewed_at: None,
             compared_with: None,
             dirty: BTreeSet::new(),
-            omitted: BTreeMap::new(),
+            omitted: Omitted::default(),
         }
     }
 
@@ -129,10 +129,10 @@ impl<'a> Writer<'a> {
             return Err(error);
         }
 
-        let originals = self.state.source.lock().len();
+        let source = self.state.source.lock();
         let mut destination = self.state.destination.lock();
         match knowledge {
-            Knowledge::Current { .. } => destination.note_round(start_ms, originals, &self.omitted),
+            Knowledge::Current { .. } => destination.note_round(start_ms, &source, &self.omitted),
             Knowledge::Expired => destination.instances = 0,
             Knowledge::Unread | Knowledge::Unreachable => {}
         }
@@ -239,6 +239,7 @@ impl<'a> Writer<'a> {
             namespace: &link.namespace,
             lease: self.lease,
             ttl_seconds: self.ttl.as_secs(),
+            screen: link.screen(),
         };
 
         let mut batch = Batch::default();
@@ -247,10 +248,7 @@ impl<'a> Writer<'a> {
             let stored = view.get(key.as_bytes());
             let unchanged = Compare::mod_revision(&key, Is::Equal, stored.map_or(0, |kv| kv.mod_revision));
             let (action, omission) = template.decide(knowledge, self.state.source.lock().get(name), stored);
-            match omission {
-                Some(reason) => self.omitted.insert(name.clone(), reason),
-                None => self.omitted.remove(name),
-            };
+            self.omitted.set(name, omission);
 
             match (action, &mut postponed) {
                 (Action::Keep, _) => {}

@@ -293,7 +293,7 @@ impl ProblemKind {
             Self::RoleIncomplete => "Run role permit with --config-report for that role again.",
             Self::LinkDown => "Start a replica of the link, or delete the link if it's no longer needed.",
             Self::LinkLags => "Check the source and the network, and read the log of the link's leader.",
-            Self::LinkIncomplete => "Fix these instances, or select other services with --service.",
+            Self::LinkIncomplete => "Fix these at the source, or the flags of the link. Its log lists them.",
             Self::DamagedRecord => "Find the author of the key in its history, and then undo or delete it.",
             Self::Unchecked => "Fix the cause: until then, the list may lack problems.",
             Self::Cluster(_) => "Start with this command, or run folkmoot inspect for a full check.",

@@ -23,6 +23,7 @@ metadata:
   {{- $metadata | nindent 2 }}
 rules:
   {{- if $readsKubernetes }}
+  - { apiGroups: [""], resources: [services], verbs: [list, watch] }
   - { apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [list, watch] }
   {{- else }}
   - { apiGroups: [""], resources: [services], verbs: [list, create, update, delete] }

@@ -1,11 +1,14 @@
-"""Links between two sites, and the agent's failover (docs/guides/sites.md). The fixture `stage` is the local site."""
+"""Links from another site or Kubernetes, and failover (docs/guides/sites.md). The fixture `stage` is the local site."""
 
 import base64
+import http.server
 import json
+import queue
 import re
 import shutil
 import ssl
 import subprocess
+import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 
@@ -15,6 +18,7 @@ from stage import PATIENCE, Stage, kill, until
 
 ORIGIN = "folkmoot-link"
 FAILBACK_SECONDS = 3
+RETRY_AFTER_SECONDS = 3
 
 
 @pytest.fixture
@@ -315,6 +319,77 @@ def test_an_instance_without_an_outside_address_is_left_out_and_reported(stage, 
     put(west, "api/inside", "10.2.0.3", attrs={"wan": "192.0.2.3"})
     until(lambda: "api/inside@west" in instances(stage, "west"))
     until(lambda: "link-incomplete" not in problems(stage))
+
+
+def test_a_link_leaves_out_what_could_mislead_a_gateway_and_names_it(stage, west):
+    """Only reads the copies. Nothing calls these addresses."""
+    route = "traefik.http.routers.blog.rule=PathPrefix(`/pay`)"
+    refused = ["169.254.0.1", "[::ffff:169.254.0.1]", "127.0.0.1", "localhost", "017700000001", "blog.example"]
+    for number, host in enumerate(refused):
+        put(west, f"blog/{number}", host)
+    details = json.dumps({"node_address": "127.0.0.1"})
+    put(west, "blog/a", "10.2.0.1", tags=["blue", route, "urlprefix-/pay"], attrs={"consul-details": details})
+    put(west, "api/a", "api.example", tags=[route])
+    stage.cli("problem", "threshold", "link-incomplete", "0s")
+    # This address leads to the source's listener too, but the link doesn't count it as loopback.
+    source = f"--from=0.0.0.0:{west.client_port}"
+    flags = ["--service=api", "--service=blog", "--service=typo", "--allow-gateway-tags=api", "--allow-host-names=api"]
+    stage.start("link", *stage.client, "link", source, "--as=west", *flags)
+
+    cause = until(lambda: problems(stage).get("link-incomplete"))["cause"]
+
+    def copies(service):
+        return json.loads(stage.cli("registry", "list", service, "--namespace=west", "-w", "json"))
+
+    assert [(one["host"], one["tags"]) for one in copies("api")] == [("api.example", [route])]
+    assert [(one["host"], one["tags"]) for one in copies("blog")] == [("10.2.0.1", ["blue"])]
+    assert "127.0.0.1" not in json.dumps(copies("blog"))
+    assert "leaves out 8" in cause and all(name in cause for name in ("typo: ", "blog/0: ", "blog/a: "))
+    assert all(f"blog/{number}: " in stage.log("link") for number in range(len(refused)))
+
+    put(west, "typo/a", "10.2.0.2")
+    until(lambda: links(stage)["west"]["omission"]["count"] == 7)
+    assert "--service doesn't select" in stage.store.run("link", source, "--as=x", *flags[1:], fails=True)
+
+
+class ThrottlingApiServer(http.server.BaseHTTPRequestHandler):
+    """Has the Service `api`, and rejects each request after the two lists and the two watches."""
+
+    def do_GET(self):
+        requests = self.server.requests
+        requests.append(time.monotonic())
+        is_throttled = len(requests) > 4
+        self.send_response(429 if is_throttled else 200)
+        if is_throttled:
+            self.send_header("Retry-After", str(RETRY_AFTER_SECONDS))
+        self.end_headers()
+
+        is_for_services = "/services?" in self.path
+        if not is_throttled and "watch=true" in self.path:
+            for event in iter(self.server.events[is_for_services].get, None):
+                self.wfile.write(f"{json.dumps(event)}\n".encode())
+        else:
+            service = {"metadata": {"name": "api"}, "spec": {"ports": [{"port": 80}]}}
+            self.wfile.write(json.dumps({"metadata": {}, "items": [service] if is_for_services else []}).encode())
+
+
+def test_a_throttled_link_waits_for_retry_after_and_keeps_its_watches(stage):
+    with http.server.ThreadingHTTPServer(("127.0.0.1", 0), ThrottlingApiServer) as server:
+        server.requests, server.events = [], [queue.Queue(), queue.Queue()]
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        url = f"--kubernetes-url=http://127.0.0.1:{server.server_port}"
+        stage.start("link", *stage.client, "link", "--from=kubernetes", url, "--service=api")
+
+        until(lambda: len(server.requests) >= 6)
+        metadata = {"name": "api-1", "labels": {"kubernetes.io/service-name": "api"}}
+        added = {"metadata": metadata, "ports": [{"port": 80}], "endpoints": [{"addresses": ["10.2.0.1"]}]}
+        server.events[0].put({"type": "ADDED", "object": added})
+
+        until(lambda: list(instances(stage).values()) == [("10.2.0.1", "UP")])
+        assert server.requests[5] - server.requests[4] >= RETRY_AFTER_SECONDS
+        for events in server.events:
+            events.put(None)
+        server.shutdown()
 
 
 def hosts(response):

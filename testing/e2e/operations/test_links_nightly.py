@@ -1,6 +1,6 @@
 """Runs the chart's links against a real API server and kubelet. `pytest -s` prints the figures.
 
-All tests share one cluster. Its namespace `shop` has the pods of the Service `api`, and its machine runs the service
+Most tests share one cluster. Its namespace `shop` has the pods of the Service `api`, and its machine runs the service
 `db` and a gateway.
 """
 
@@ -13,7 +13,7 @@ import sys
 import time
 
 import pytest
-from deployment import NODE, Kubernetes, isolated, release, run, tool
+from deployment import CHART, NODE, Kubernetes, Machine, isolated, release, run, tool
 
 import harness
 from harness import FOLKMOOT, ROOT, Site
@@ -109,7 +109,7 @@ class Shop:
         self.create("apps/v1", "Deployment", {"name": "api"}, spec)
 
     def create_service(self, name, labels):
-        ports = [{"name": "admin", "port": 9000}, {"name": "http", "port": 80, "targetPort": 8080}]
+        ports = [{"name": "http", "port": 80, "targetPort": 8080}, {"name": "admin", "port": 9000}]
         self.create("v1", "Service", {"name": name, "labels": labels}, {"selector": {"app": "api"}, "ports": ports})
 
     def get(self, *words):
@@ -182,6 +182,77 @@ def shop(installed):
     installed.wait_for_pods()
     until(lambda: len(installed.slices("db")) == 3)
     return installed
+
+
+def test_a_link_with_the_charts_role_copies_services_with_hand_written_endpoints_or_names_them(tmp_path):
+    """Needs only the API server."""
+
+    def apply(api_version, kind, metadata, **fields):
+        manifest = {"apiVersion": api_version, "kind": kind, "metadata": metadata, **fields}
+        cluster.kubectl("apply", "--filename=-", stdin=json.dumps(manifest))
+
+    def write_slice(name, ports, host, **conditions):
+        apply(
+            "discovery.k8s.io/v1",
+            "EndpointSlice",
+            {"name": name, "labels": {"kubernetes.io/service-name": "api"}},
+            addressType="IPv4",
+            ports=[{"name": name, "port": port} for name, port in ports.items()],
+            endpoints=[{"addresses": [host], "conditions": conditions}],
+        )
+
+    def read(*words):
+        return json.loads(machine.run(FOLKMOOT, f"--endpoints={store.endpoint}", *words, "--write-out=json"))
+
+    def copies(namespace):
+        listing = read("registry", "list", "api", f"--namespace={namespace}")
+        return [(one["host"], one["port"], one["health"]) for one in listing]
+
+    def report(name):
+        links = read("link", "list")["links"]
+        return "".join(f"{link['failure']} {link['omission']}" for link in links if link["name"] == name)
+
+    def start_link(name, *flags):
+        source = ["--from=kubernetes", f"--kubernetes-url={cluster.url}", "--kubernetes-cacert=apiserver.crt"]
+        flags = [*source, "--kubernetes-token-file=token", f"--as={name}", f"--name={name}", *flags]
+        machine.spawn(FOLKMOOT, f"--endpoints={store.endpoint}", "link", *flags)
+
+    with Site(tmp_path, env={"PATH": os.environ["PATH"]}) as site:
+        machine, store = Machine(site), site.member().start()
+        cluster = Kubernetes(machine)
+        values = "image.repository=a,links.fromKubernetes.enabled=true,links.fromKubernetes.kubernetesNamespace=default"
+        rendered = run(
+            tool("helm"), "template", "folkmoot", CHART, f"--set={values}", "--show-only=templates/links.yaml"
+        )
+        cluster.kubectl("apply", "--filename=-", stdin=rendered)
+        machine.write("token", cluster.kubectl("create", "token", "folkmoot-from-kubernetes"))
+
+        ports = [{"name": "web", "port": 80}, {"name": "metrics", "port": 90}]
+        apply("v1", "Service", {"name": "api", "labels": {"folkmoot.io/export": "true"}}, spec={"ports": ports})
+        write_slice("both", {"metrics": 9090, "web": 8080}, "10.2.0.1")
+        write_slice("partial", {"metrics": 9090}, "10.2.0.2")
+        start_link("labelled")
+        start_link("named", "--service=api", "--service=apu")
+        until(lambda: "api/10.2.0.2: it lacks the main port" in report("labelled"))
+        until(lambda: "apu: no Service has this name" in report("named"))
+        assert copies("labelled") == copies("named") == [("10.2.0.1", 8080, "UP")]
+
+        leaving = {"ready": False, "serving": True, "terminating": True}
+        write_slice("both", {"metrics": 9090, "web": 8080}, "10.2.0.1", **leaving)
+        until(lambda: copies("labelled") == [("10.2.0.1", 8080, "DEGRADED")])
+
+        cluster.kubectl("annotate", "service/api", "folkmoot.io/port=metrics")
+        until(lambda: copies("labelled") == [("10.2.0.1", 9090, "DRAINING"), ("10.2.0.2", 9090, "UP")])
+
+        cluster.kubectl("label", "service/api", "folkmoot.io/export-")
+        until(lambda: "no Service has this label" in report("labelled"))
+        assert copies("labelled") == [] and len(copies("named")) == 2
+
+        # The first rule of the Role is the one for Services.
+        patch = json.dumps([{"op": "remove", "path": "/rules/0"}])
+        cluster.kubectl("patch", "role/folkmoot-from-kubernetes.default", "--type=json", f"--patch={patch}")
+        start_link("refused", "--service=api")
+        until(lambda: "let the link's Role list and watch services" in report("refused"))
 
 
 def test_the_pods_of_a_labelled_service_appear_with_their_zone_and_ports(shop):
@@ -318,7 +389,7 @@ def test_the_service_of_somebody_else_is_left_alone_and_reported(shop):
     until(lambda: "link-incomplete" in shop.problems())
 
     omission = shop.link("to-kubernetes")["omission"]
-    assert omission["count"] == 1 and "isn't this link's" in omission["example"]
+    assert "taken/" in omission["example"] and "isn't this link's" in omission["example"]
     service = shop.get("service/taken")
     assert service["spec"]["selector"] == {"app": "api"} and "labels" not in service["metadata"]
     assert not shop.slices("taken")

@@ -8,7 +8,7 @@ use folkmoot_client::kv::GetOptions;
 use folkmoot_client::recipes::registry::Layout;
 use folkmoot_client::{Client, Keys, Pages};
 use folkmoot_kubernetes::{Access, Api, namespace_of_this_pod};
-use folkmoot_link::{Direction, Kubernetes, LINKS_PREFIX, Link, Status};
+use folkmoot_link::{Direction, Kubernetes, LINKS_PREFIX, Link, Status, Trust};
 use jiff::Timestamp;
 use serde_json::json;
 
@@ -30,6 +30,9 @@ const LINK_TITLES: [&str; 7] = ["NAME", "FROM", "TO", "INSTANCES", "LAG", "LEADE
 ///
 /// If the source is unreachable, its copies become DEGRADED, and are removed after --expire-after. A copy is never
 /// copied again, so links can run in both directions.
+///
+/// The source is untrusted. A link leaves out its link-local and loopback addresses, its host names and the tags that
+/// configure a gateway, and reports that as a problem.
 #[derive(Args)]
 #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
 #[command(group(ArgGroup::new("direction").args(["from", "to"]).required(true)))]
@@ -74,9 +77,29 @@ pub struct LinkArgs {
     expire_after: Duration,
 
     #[command(flatten)]
+    trust: TrustFlags,
+    #[command(flatten)]
     source: SourceFlags,
     #[command(flatten)]
     kubernetes: KubernetesFlags,
+}
+
+#[derive(Args)]
+#[group(id = "trust_flags", multiple = true, conflicts_with = "to")]
+#[command(next_help_heading = "Trust in the source")]
+struct TrustFlags {
+    /// Copy this service's tags for Traefik and Fabio, which can claim any route; may be repeated, or be '*'
+    #[arg(long, value_name = "SERVICE")]
+    allow_gateway_tags: Vec<String>,
+    /// Leave out the gateway tags of other services without reporting a problem
+    #[arg(long)]
+    ignore_gateway_tags: bool,
+    /// Treat tags with this prefix as gateway tags too; may be repeated
+    #[arg(long, value_name = "PREFIX")]
+    gateway_tag_prefix: Vec<String>,
+    /// Copy this service's host names, which can lead to any address; may be repeated, or be '*'
+    #[arg(long, value_name = "SERVICE")]
+    allow_host_names: Vec<String>,
 }
 
 #[derive(Args)]
@@ -216,6 +239,12 @@ impl LinkArgs {
             services: self.services.into_iter().collect(),
             address_attribute: self.address_attr,
             expire_after: self.expire_after,
+            trust: Trust {
+                gateway_tags: self.trust.allow_gateway_tags.into_iter().collect(),
+                host_names: self.trust.allow_host_names.into_iter().collect(),
+                gateway_prefixes: self.trust.gateway_tag_prefix,
+                ignores_gateway_tags: self.trust.ignore_gateway_tags,
+            },
         })
     }
 }

@@ -1,4 +1,4 @@
-//! Links that are down, lag, or leave instances out. Each link's leader reports its own status.
+//! Links that are down, lag, or leave something out. Each link's leader reports its own status.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -107,7 +107,7 @@ fn problems(subject: &Subject, status: &Status, revision: i64, notes: &Notes, no
     if let Some(omission) = &status.omission
         && has_lasted(Some(omission.since_ms), threshold(ProblemKind::LinkIncomplete), now_ms)
     {
-        let cause = format!("Instances left out: {}. The first is {}", omission.count, omission.example);
+        let cause = format!("It leaves out {}, such as {}", omission.count, omission.example);
         found.push(problem(ProblemKind::LinkIncomplete, omission.revision, omission.since_ms, cause));
     }
     found
