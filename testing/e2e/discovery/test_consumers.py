@@ -21,6 +21,9 @@ AGENT_OUTAGE = 45 if IS_NIGHTLY else 2
 """Seconds. The short outage outlasts the TTL of an answer, and the long one the common timeout of 30 s."""
 FABIO = os.environ.get("FABIO")
 """The path of Fabio, which neither Debian nor conda-forge has. Its test runs only with this variable."""
+ROUTING_TAGS = ["traefik.enable=true", "traefik.http.routers.api.rule=PathPrefix(`/`)", "urlprefix-/"]
+TRAEFIK_BY_TAGS = 3
+"""The position of that configuration among the guide's blocks of code."""
 
 
 def nightly(*values):
@@ -35,8 +38,13 @@ def spring(stage, _file):
 
 
 def fabio(stage, _file):
-    settings = stage.guide("fabio").replace(":9998", f":{stage.port()}")
+    settings = stage.guide("fabio", 1).replace(":9998", f":{stage.port()}")
     return [FABIO, "-insecure", "-cfg", stage.write("fabio.properties", settings)]
+
+
+def traefik(stage, file):
+    stage.write("routes.yaml", stage.guide("traefik", 1))
+    return [CONDA / "traefik", "--configFile", file]
 
 
 def go(stage):
@@ -56,7 +64,7 @@ GATEWAYS = {
         "-c",
         file,
     ],
-    "traefik": lambda stage, file: [CONDA / "traefik", "--configFile", file],
+    "traefik": traefik,
     "envoy": lambda stage, file: [INSTALLED / "bin/envoy", "--disable-hot-restart", "-l", "warn", "-c", file],
     "spring": spring,
     "caddy": lambda stage, file: [CONDA / "caddy", "run", "--adapter=caddyfile", "--config", file],
@@ -115,12 +123,15 @@ class Load:
         ("haproxy", None),
         ("grpc", "python"),
         *[nightly(gateway, None) for gateway in ("nginx", "caddy", "traefik", "envoy", "spring")],
-        *([nightly("fabio", None)] if FABIO else []),
+        nightly("traefik by tags", None),
+        *([nightly("fabio by tags", None)] if FABIO else []),
         *[nightly("grpc", language) for language in ("go", "java", "node")],
         nightly("envoy", "proxied"),
     ],
 )
 def test_no_request_fails_in_a_rolling_restart_or_without_store_and_agent(stage, guide, client):
+    guide, by_tags, _ = guide.partition(" by tags")
+    agent_flags = ["--traefik-weight-tags"] if by_tags else []
     drain = re.search(r"Drain for (\d+) s", (HERE / f"../../../docs/guides/gateways/{guide}.md").read_text())[1]
     protocol, running = "grpc" if client else "http", {}
 
@@ -128,11 +139,7 @@ def test_no_request_fails_in_a_rolling_restart_or_without_store_and_agent(stage,
         backend, port = stage.start_backend(protocol, name)
         flags = [f"--check-grpc=127.0.0.1:{port}" if client else "--check-http=/", "--check-interval=1s"]
         flags += ["--check-timeout=60s", f"--weight={weight}", f"--attr=protocol={protocol}"]
-        flags += [
-            "--tag=traefik.enable=true",
-            "--tag=traefik.http.routers.api.rule=PathPrefix(`/`)",
-            "--tag=urlprefix-/",
-        ]
+        flags += [f"--tag={tag}" for tag in ROUTING_TAGS if by_tags]
         flags += [f"--drain={drain}s"] if IS_NIGHTLY else ["--drain=1h", "--ttl=600"]
         running[name] = (
             backend,
@@ -153,8 +160,9 @@ def test_no_request_fails_in_a_rolling_restart_or_without_store_and_agent(stage,
         assert name not in last_quarter[-30:]
         kill(backend)
 
-    stage.start_agent("--traefik-weight-tags")
-    file = stage.write("application.yaml", stage.guide(guide))
+    stage.start_agent(*agent_flags)
+    block = TRAEFIK_BY_TAGS if by_tags and guide == "traefik" else 0
+    file = stage.write("application.yaml", stage.guide(guide, block))
     gateway = guide in GATEWAYS and start_gateway(stage, guide, file)
     if client:
         load = Load(
@@ -187,7 +195,7 @@ def test_no_request_fails_in_a_rolling_restart_or_without_store_and_agent(stage,
     load.assert_no_failure("without the agent")
     load.settles_on("ef")
 
-    stage.start_agent("--traefik-weight-tags")
+    stage.start_agent(*agent_flags)
     until(lambda: guide not in ("haproxy", "nginx", "caddy") or stage.metric("dns_queries_total") > 1)
     until(lambda: guide not in ("grpc", "envoy") or stage.metric("xds_streams"))
     time.sleep(OUTAGE)
@@ -197,7 +205,8 @@ def test_no_request_fails_in_a_rolling_restart_or_without_store_and_agent(stage,
     load.settles_on(running)
     load.assert_no_failure("return of the agent and the store")
 
-    if IS_NIGHTLY and guide not in ("spring", "caddy", "fabio"):
+    has_weights = bool(by_tags) if guide == "traefik" else guide not in ("spring", "caddy", "fabio")
+    if IS_NIGHTLY and has_weights:
         # gRPC picks at random. The margin is more than four standard deviations.
         while len(load.results) < 5000:
             load.settles_on(running)
@@ -237,6 +246,26 @@ def test_the_last_list_does_not_outlive_an_empty_answer(stage, guide):
     load = start_with_one_instance(stage, guide, stage.guide(guide))
     stage.api("/v1/agent/service/maintenance/api?enable=true", "")
     load.settles_on(["error 503"])
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize(("block", "answers"), [(0, {"a"}), (TRAEFIK_BY_TAGS, {"blog"})])
+def test_another_service_gets_requests_only_if_traefik_routes_by_tags(stage, block, answers):
+    stage.start_agent()
+    ports = {name: stage.start_backend("http", name)[1] for name in ("a", "blog")}
+    router = "traefik.http.routers.blog"
+    claims = [f"{router}.rule=PathPrefix(`/`)", f"{router}.priority=1000"]
+    stage.register(Name="blog", Port=ports["blog"], Tags=["traefik.enable=true", *claims])
+    stage.register(Name="joiner", Port=ports["blog"], Tags=["traefik.http.services.api.loadbalancer.server.weight=1"])
+    stage.register(Name="internal", Port=ports["blog"])
+    stage.register(Name="api", Port=ports["a"], Tags=ROUTING_TAGS if block else [])
+    until(lambda: {"api", "blog", "joiner", "internal"} <= set(stage.api("/v1/catalog/services").body))
+
+    gateway = start_gateway(stage, "traefik", stage.write("application.yaml", stage.guide("traefik", block)))
+
+    Load(get_for_ever(stage.front, gateway)).settles_on(answers)
+    # Traefik's default rule would publish each service under its name.
+    assert request(stage.front, "/", headers={"Host": "internal"}).body.strip() in answers
 
 
 @pytest.mark.nightly
