@@ -62,6 +62,8 @@ export declare class Client {
   verify(cancel?: number | undefined | null): Promise<undefined>
   finishCleanups(): Promise<undefined>
   namespace(prefix: Buffer): Client
+  environment(): string | null
+  inEnvironment(name: string): Client
   instanceId(): string
   clusterId(): bigint
   endpoints(): Array<string>
@@ -131,6 +133,13 @@ export declare class ConfigStream {
   take(): ConfigEvent | null
   done(): boolean
   stop(): void
+}
+
+export declare class Declarations {
+  static create(client: Client, service: string, namespace: string): Declarations
+  declare(recipes: Array<string>, config?: string | undefined | null, cancel?: number | undefined | null): Promise<undefined>
+  permits(recipe: string): boolean
+  end(): Promise<undefined>
 }
 
 export declare class Election {
@@ -390,6 +399,7 @@ export interface ConnectIn {
   bindLeases?: string
   instanceId?: string
   programArguments?: Array<string>
+  environment?: string
 }
 
 export interface Contender {

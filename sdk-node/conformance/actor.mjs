@@ -247,7 +247,7 @@ const opens = {
 
 const operations = {
   hello: async (args) => {
-    const options = { endpoints: args.endpoints }
+    const options = { endpoints: args.endpoints, environment: args.environment ?? '' }
     if (args.password_command) options.auth = { user: args.user, passwordCommand: args.password_command }
     else if (args.user) options.auth = { user: args.user, password: text(args.password) }
     if (args.tls) options.tls = args.tls

@@ -7,8 +7,8 @@ import { z } from 'zod'
 const Settings = z.object({ greeting: z.string() })
 
 const lifecycle = new Lifecycle('catalog', { config: Settings })
-lifecycle.every('jobs/report', '30s', (tick) => console.log('report for', new Date(tick.timeMs)))
-lifecycle.lead('leaders/indexer', async ({ lostSignal: signal }) => {
+lifecycle.every('apps/catalog/report', '30s', (tick) => console.log('report for', new Date(tick.timeMs)))
+lifecycle.lead('apps/catalog/indexer', async ({ lostSignal: signal }) => {
   for await (const _ of setInterval(10_000, null, { signal })) console.log('indexing')
 })
 

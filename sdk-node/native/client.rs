@@ -37,6 +37,7 @@ pub struct ConnectIn {
     pub bind_leases: Option<String>,
     pub instance_id: Option<String>,
     pub program_arguments: Option<Vec<String>>,
+    pub environment: Option<String>,
 }
 
 stream!(WatchStream(WatchStream) -> WatchBatch, WatchBatch::from);
@@ -78,6 +79,7 @@ impl Client {
             },
             instance_id: options.instance_id,
             program_arguments: options.program_arguments,
+            environment: options.environment,
         };
         Ok(Self(bridge::Client::create(options).map_err(fail)?))
     }
@@ -97,6 +99,16 @@ impl Client {
     #[napi]
     pub fn namespace(&self, prefix: Buffer) -> Result<Self> {
         Ok(Self(self.0.namespace(bytes(&prefix)).map_err(fail)?))
+    }
+
+    #[napi]
+    pub fn environment(&self) -> Option<String> {
+        self.0.environment()
+    }
+
+    #[napi]
+    pub fn in_environment(&self, name: String) -> Result<Self> {
+        Ok(Self(self.0.in_environment(name).map_err(fail)?))
     }
 
     #[napi]

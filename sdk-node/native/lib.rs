@@ -18,6 +18,7 @@ mod admin;
 mod call;
 mod client;
 mod config;
+mod declarations;
 mod kv;
 mod log;
 mod metrics;

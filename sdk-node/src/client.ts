@@ -87,6 +87,11 @@ export interface ClientOptions {
    */
   auth?: { user: string; password: string } | { user: string; passwordCommand: string } | undefined
   tls?: TlsOptions | undefined
+  /**
+   * The environment, such as `prod`, whose keys, services, configurations and jobs are separate from all others. The
+   * default is `FOLKMOOT_ENVIRONMENT`, and the empty name selects none.
+   */
+  environment?: string | undefined
   /** Prefix for all keys. */
   namespace?: Bytes | undefined
   /** Timeout of one connection attempt, in milliseconds; 2000 by default. */
@@ -173,6 +178,7 @@ function connectIn(options: ClientOptions): native.ConnectIn {
     'endpoints',
     'auth',
     'tls',
+    'environment',
     'namespace',
     'connectTimeoutMs',
     'requestTimeoutMs',
@@ -193,6 +199,7 @@ function connectIn(options: ClientOptions): native.ConnectIn {
         : check.maybe(endpoints, (all) => check.texts('endpoints', all)),
     ...check.maybe(auth, authIn),
     tls: check.maybe(options.tls, tlsIn),
+    environment: check.maybe(options.environment, (name) => check.text('environment', name)),
     namespace: check.maybe(options.namespace, (prefix) => check.bytes('namespace', prefix)),
     connectTimeoutMs: check.maybe(options.connectTimeoutMs, (time) => check.millis('connectTimeoutMs', time)),
     requestTimeoutMs: check.maybe(options.requestTimeoutMs, (time) => check.millis('requestTimeoutMs', time)),
@@ -263,6 +270,18 @@ export class Client implements AsyncDisposable {
       this.#recipes,
     )
   }
+  /** Returns a client with the same connections that works in another environment, or for the empty name in none. */
+  inEnvironment(name: string): Client {
+    const environment = check.text('name', name)
+    return new Client(
+      atOnce(() => this.#native.inEnvironment(environment)),
+      this.#recipes,
+    )
+  }
+  /** The environment that this client works in, if it has one. */
+  get environment(): string | undefined {
+    return this.#native.environment() ?? undefined
+  }
   /** The endpoints of the members. */
   get endpoints(): string[] {
     return atOnce(() => this.#native.endpoints())
@@ -283,12 +302,16 @@ export class Client implements AsyncDisposable {
   finishCleanups(): Promise<void> {
     return call(undefined, () => this.#native.finishCleanups())
   }
+  /** @internal Returns empty declarations for a lifecycle. */
+  declarations(service: string, namespace: string): native.Declarations {
+    return atOnce(() => native.Declarations.create(this.#native, service, namespace))
+  }
   /** @internal Used by leak tests. */
   get watchStreamCount(): number {
     return this.#native.watchStreamCount()
   }
   /**
-   * Closes the client and all clients derived from it with `namespace`: calls fail, and streams end. Close sessions
+   * Closes the client and all clients derived from it: calls fail, and streams end. Close sessions
    * first: otherwise their leases remain until the TTL expires. Remaining instances are deregistered, which blocks
    * for up to a second.
    */
@@ -614,8 +637,8 @@ export class Client implements AsyncDisposable {
     const election = check.text('name', name)
     return opened(options, (cancel) => this.#native.observe(election, cancel), leaderEvent)
   }
-  /** Returns the registry of this namespace. `zone` is this process's zone, which balancers prefer. */
-  registry(namespace: string, options?: { zone?: string | undefined }): Registry {
+  /** Returns the service registry. `zone` is this process's zone, which balancers prefer. */
+  registry(namespace = 'default', options?: { zone?: string | undefined }): Registry {
     check.known('options of registry', options, ['zone'])
     const zone = check.text('zone', options?.zone ?? '')
     return new Registry(this.#native.registry(check.text('namespace', namespace), zone))

@@ -4,8 +4,9 @@ import cluster from 'node:cluster'
 import { type AddressInfo, Server } from 'node:net'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { inspect } from 'node:util'
+import type { Declarations } from '../native.cjs'
 import { advertisedHost } from './address.js'
-import { kind, onAbort } from './call.js'
+import { call, kind, onAbort } from './call.js'
 import * as check from './check.js'
 import { Client } from './client.js'
 import type { ConfigOptions, ConfigReader, Parser } from './config.js'
@@ -30,6 +31,7 @@ const TIMER_MAX_MS = 2 ** 31 - 1
 
 const OWN_OPTIONS = [
   'client',
+  'environment',
   'namespace',
   'config',
   'configNamespace',
@@ -57,6 +59,8 @@ export interface LifecycleOptions<T>
     Omit<RegisterOptions, 'signal'> {
   /** A client to use, which stays open. By default, the lifecycle creates one from the environment. */
   client?: Client | undefined
+  /** The environment, such as `prod`; by default that of `client`, or else `FOLKMOOT_ENVIRONMENT`. */
+  environment?: string | undefined
   /** The registry's namespace; `default` by default. */
   namespace?: string | undefined
   /** The configuration's parser, such as a zod schema. Without it, no configuration is loaded. */
@@ -85,6 +89,8 @@ export interface ServeOptions {
 interface Task {
   name: string
   graceMs: number
+  /** Whether only one service may use the name. Several may consume a queue. */
+  isExclusive: boolean
   run(signal: AbortSignal): Promise<unknown>
 }
 
@@ -97,6 +103,7 @@ interface Task {
  */
 export class Lifecycle<T = unknown> implements AsyncDisposable {
   readonly #service: string
+  readonly #namespace: string
   readonly #options: LifecycleOptions<T>
   readonly #drainMs: number
   readonly #graceMs: number
@@ -108,6 +115,7 @@ export class Lifecycle<T = unknown> implements AsyncDisposable {
   readonly #closing = new AbortController()
 
   #client: Client | undefined
+  #declarations: Declarations | undefined
   #reader: ConfigReader<T> | undefined
   #registration: Registration | undefined
 
@@ -129,15 +137,17 @@ export class Lifecycle<T = unknown> implements AsyncDisposable {
     }
 
     this.#service = check.text('service', service)
+    this.#namespace = check.text('namespace', options.namespace ?? 'default')
     this.#options = options
     this.#drainMs = check.millis('drainMs', options.drainMs ?? DRAIN_DEFAULT_MS)
     this.#graceMs = check.millis('graceMs', options.graceMs ?? GRACE_DEFAULT_MS)
-    this.#client = options.client
+    const environment = check.maybe(options.environment, (name) => check.text('environment', name))
+    this.#client = environment === undefined ? options.client : options.client?.inEnvironment(environment)
   }
 
   /** The service's client. It stays open until the last request has finished. */
   get client(): Client {
-    this.#client ??= Client.create()
+    this.#client ??= Client.create({ environment: this.#options.environment })
     return this.#client
   }
 
@@ -156,7 +166,7 @@ export class Lifecycle<T = unknown> implements AsyncDisposable {
    */
   lead(name: string, work: (leadership: Leadership) => unknown, options?: Omit<LeadOptions, 'signal'>): void {
     const run = (signal: AbortSignal) => this.client.lead(name, work, { ...options, signal })
-    this.#declare({ name, graceMs: this.#graceMs, run }, options)
+    this.#declare({ name, graceMs: this.#graceMs, isExclusive: true, run }, options)
   }
 
   /** Declares a job, as in {@link Client.every}. Its `graceMs` defaults to the lifecycle's. */
@@ -169,14 +179,14 @@ export class Lifecycle<T = unknown> implements AsyncDisposable {
     const graceMs = options?.graceMs ?? this.#graceMs
     const run = (signal: AbortSignal) =>
       this.client.every(name, schedule, work, { ...options, graceMs, signal })
-    this.#declare({ name, graceMs, run }, options)
+    this.#declare({ name, graceMs, isExclusive: true, run }, options)
   }
 
   /** Declares a consumer, as in {@link Client.consume}. Its `graceMs` defaults to the lifecycle's. */
   consume(name: string, work: (message: Message) => unknown, options?: Omit<ConsumeOptions, 'signal'>): void {
     const graceMs = options?.graceMs ?? this.#graceMs
     const run = (signal: AbortSignal) => this.client.consume(name, work, { ...options, graceMs, signal })
-    this.#declare({ name, graceMs, run }, options)
+    this.#declare({ name, graceMs, isExclusive: false, run }, options)
   }
 
   #declare(task: Task, options: object = {}): void {
@@ -191,7 +201,12 @@ export class Lifecycle<T = unknown> implements AsyncDisposable {
     this.#tasks.push(task)
   }
 
-  /** Loads the configuration, and keeps it up to date. Call this before the server listens. */
+  /**
+   * Loads the configuration, and keeps it up to date. Call this before the server listens.
+   *
+   * This and {@link Lifecycle.start} reject with `FAILED_PRECONDITION` if a running lifecycle of another service or
+   * registry namespace has one of the jobs or elections, or gets the same configuration by default.
+   */
   load(): Promise<void> {
     this.#loaded ??= this.#load()
     return this.#loaded
@@ -199,9 +214,22 @@ export class Lifecycle<T = unknown> implements AsyncDisposable {
 
   async #load(): Promise<void> {
     const { config, configNamespace = this.#service, configOptions } = this.#options
+    await this.#declareNames()
     if (!config) return
     const options = { ...configOptions, signal: this.#stop.signal }
     this.#reader = await this.client.config(configNamespace).typed(config, options)
+  }
+
+  async #declareNames(): Promise<void> {
+    const names = this.#tasks.filter((task) => task.isExclusive).map(({ name }) => check.text('name', name))
+    // A configuration that is named explicitly is shared on purpose.
+    const hasDefaultConfig = this.#options.config && this.#options.configNamespace === undefined
+    const config = hasDefaultConfig ? this.#service : undefined
+    if (names.length === 0 && config === undefined) return
+
+    this.#declarations ??= this.client.declarations(this.#service, this.#namespace)
+    const declarations = this.#declarations
+    await call({ signal: this.#stop.signal }, (cancel) => declarations.declare(names, config, cancel))
   }
 
   /**
@@ -218,13 +246,15 @@ export class Lifecycle<T = unknown> implements AsyncDisposable {
     const aborted = AbortSignal.abort()
     await Promise.all(this.#tasks.map((task) => ignoreAbort(task.run(aborted), aborted)))
     await this.load()
+    // Leaders and jobs may have been added after the configuration was loaded.
+    await this.#declareNames()
 
     const port = this.#options.port ?? address?.port
     if (port === undefined) throw new TypeError('the server has no TCP port; set the option port')
     const host = this.#options.host ?? (await this.#findHost(address?.address))
     const instance = { ...pick(this.#options, INSTANCE_OPTIONS), service: this.#service, host, port }
     const options = { ...pick(this.#options, REGISTER_OPTIONS), signal: this.#stop.signal }
-    const registry = this.client.registry(this.#options.namespace ?? 'default')
+    const registry = this.client.registry(this.#namespace)
     this.#registration = await registry.register(instance, options)
 
     for (const task of this.#tasks) this.#running.set(task, this.#keepRunning(task))
@@ -248,7 +278,8 @@ export class Lifecycle<T = unknown> implements AsyncDisposable {
   async #keepRunning(task: Task): Promise<void> {
     const { signal } = this.#stop
     while (!signal.aborted && !this.client.closed) {
-      await ignoreAbort(task.run(signal), signal).catch((thrown) => {
+      const isHeldBack = this.#declarations?.permits(task.name) === false
+      await ignoreAbort(isHeldBack ? undefined : task.run(signal), signal).catch((thrown) => {
         const cause = thrown instanceof Error ? thrown : inspect(thrown)
         warn('leader or job failed, starting it again', { name: task.name }, cause)
       })
@@ -299,6 +330,7 @@ export class Lifecycle<T = unknown> implements AsyncDisposable {
       .catch((thrown: Error) => warn('deregistration failed', { service: this.#service }, thrown))
 
     this.#reader?.close()
+    await this.#declarations?.end()
     // A cancelled campaign deletes its key in the background. If that key stayed, it could win the election.
     await this.#client?.finishCleanups().catch(() => {})
     if (!this.#options.client) await this.#client?.close()

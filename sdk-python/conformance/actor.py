@@ -205,6 +205,7 @@ async def hello(actor: Actor, a: Args) -> Args:
         password=a.get("password"),
         password_command=a.get("password_command"),
         tls=tls,
+        environment=a.get("environment") or "",
     )
     if not a.get("lazy"):
         await client.verify()

@@ -9,7 +9,7 @@ use crate::convert::{Get, Keys, PutResult, Txn, bytes, delete, duration, duratio
 use crate::error::Raise as _;
 use crate::macros::calls;
 use crate::pending::{Pending, start, start_short};
-use crate::recipes::{Claims, Stm};
+use crate::recipes::{Claims, Declarations, Stm};
 use crate::registry::Registry;
 
 /// CA, certificate and key, each as a file or as PEM text; the server name; whether to skip the verification.
@@ -122,6 +122,7 @@ calls! { Client {
         auto_sync: Option<f64>,
         bind_leases: Option<String>,
         instance_id: Option<String>,
+        environment: Option<String>,
         program_arguments: Vec<String>,
     ) -> PyResult<Self> {
         let tls = tls.map(|tls| {
@@ -150,12 +151,21 @@ calls! { Client {
             bind_leases: bind_leases.map(bound_leases).transpose()?,
             instance_id,
             program_arguments: Some(program_arguments),
+            environment,
         };
         Ok(Self(bridge::Client::create(options).raise(py)?))
     }
 
     fn namespace(&self, py: Python<'_>, prefix: &[u8]) -> PyResult<Self> {
         Ok(Self(self.0.namespace(bytes(prefix)).raise(py)?))
+    }
+
+    fn environment(&self) -> Option<String> {
+        self.0.environment()
+    }
+
+    fn in_environment(&self, py: Python<'_>, name: String) -> PyResult<Self> {
+        Ok(Self(self.0.in_environment(name).raise(py)?))
     }
 
     fn instance_id(&self) -> String {
@@ -296,6 +306,10 @@ calls! { Client {
         let check = check.map(health_check);
         let event_loop = ping.map(health_check).map(bridge::EventLoop);
         Ok(self.0.candidate(name, acquire_options(options)?, check, event_loop).raise(py)?.into())
+    }
+
+    fn declarations(&self, py: Python<'_>, service: String, namespace: String) -> PyResult<Declarations> {
+        Ok(self.0.declarations(service, namespace).raise(py)?.into())
     }
 
     fn stm(&self, py: Python<'_>) -> PyResult<Stm> {

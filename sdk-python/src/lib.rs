@@ -45,7 +45,7 @@ mod _native {
     #[pymodule_export]
     use crate::pending::Pending;
     #[pymodule_export]
-    use crate::recipes::{Claims, Election, Held, Mutex, Session, Stm, View};
+    use crate::recipes::{Claims, Declarations, Election, Held, Mutex, Session, Stm, View};
     #[pymodule_export]
     use crate::registry::{Balancer, Pick, Probe, Registration, Registry};
     #[pymodule_export]

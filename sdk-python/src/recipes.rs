@@ -10,7 +10,7 @@ use crate::macros::{calls, class};
 use crate::pending::{Pending, start};
 use crate::stream::Stream;
 
-class! { Session Mutex Election Held Claims View Stm }
+class! { Session Mutex Election Held Claims Declarations View Stm }
 
 calls! { Session {
     lost();
@@ -144,6 +144,15 @@ calls! { Claims {
 } and {
     fn leave(&self, py: Python<'_>) -> PyResult<Pending> {
         start(py, crate::trace::start_now(py, || self.0.leave())?)
+    }
+} }
+
+calls! { Declarations {
+    declare(recipes: Vec<String>, config: Option<String>);
+    end() as detached;
+} and {
+    fn permits(&self, py: Python<'_>, recipe: String) -> PyResult<bool> {
+        self.0.permits(recipe).raise(py)
     }
 } }
 

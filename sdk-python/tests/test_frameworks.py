@@ -105,7 +105,7 @@ class Site:
 
     def candidates(self) -> set[int]:
         """Return the pids of the workers that have started and not resigned."""
-        keys = self.client.get_prefix("leaders/indexer/").kvs
+        keys = self.client.get_prefix("apps/catalog/indexer/").kvs
         return {int(key.value.rpartition(b":")[2]) for key in keys}
 
     def wait_until_up(self, workers: int) -> str:

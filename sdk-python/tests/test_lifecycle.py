@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import functools
+import pickle
 import queue
 import signal
 import socket
+import subprocess
 import sys
 from typing import Any
 
@@ -15,7 +17,8 @@ import pytest
 import folkmoot
 from folkmoot import Client, InvalidArgument, Lifecycle, sync
 
-from .conftest import PATIENCE
+from .conftest import PATIENCE, eventually_sync
+from .testd import BINARY, Store
 
 ADDRESS = ("127.0.0.1", 8000)
 
@@ -59,6 +62,113 @@ async def test_mistakes_are_reported_before_the_server_listens(client: Client) -
         sync.Lifecycle("web").lead("leader")(work)
     with pytest.raises(TypeError, match="helth"):
         Lifecycle("web", helth=work)
+
+
+def test_c_22_the_option_precedes_the_variable_and_survives_pickling(
+    store: Store, name: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("FOLKMOOT_ENDPOINTS", store.endpoint)
+    monkeypatch.setenv("FOLKMOOT_ENVIRONMENT", "staging")
+    with sync.Client() as staging, sync.Client(environment="") as outside:
+        prod = staging.in_environment("prod")
+        prod.put(name, "1")
+        monkeypatch.setenv("FOLKMOOT_ENVIRONMENT", "other")
+        copies = [pickle.loads(pickle.dumps(client)) for client in (prod, staging, outside)]
+
+        assert [copy.environment for copy in copies] == ["prod", "staging", None]
+        assert [copy.get(name) is not None for copy in copies] == [True, False, False]
+        assert sync.Lifecycle("web", environment="prod").client.environment == "prod"
+        with staging.lock(name), prod.lock(name), pytest.raises(InvalidArgument, match="lowercase"):
+            staging.in_environment("Prod")
+
+
+def reporting(service: str, client: sync.Client, **options: Any) -> sync.Lifecycle[Any]:
+    """Return a lifecycle with a job that stores the name of its service."""
+    lifecycle = sync.Lifecycle[Any](service, client=client, **options)
+    lifecycle.every("report", "100ms")(lambda tick: tick.txn().put(f"report/by-{service}", "").commit())
+    return lifecycle
+
+
+def test_j_15_only_another_service_or_namespace_in_the_same_environment_is_refused(
+    sync_client: sync.Client,
+) -> None:
+    billing = reporting("billing", sync_client, config=dict)
+    billing.start(ADDRESS)
+
+    with pytest.raises(folkmoot.FailedPrecondition, match=r'environment.*other_service="billing"'):
+        reporting("shop", sync_client).start(ADDRESS)
+    with pytest.raises(folkmoot.FailedPrecondition, match=r'same configuration.*other_namespace="default"'):
+        sync.Lifecycle("billing", client=sync_client, namespace="staging", config=dict).load()
+    assert sync_client.registry().resolve("shop") == ()
+
+    for accepted in (
+        reporting("billing", sync_client, config=dict),
+        reporting("shop", sync_client, environment="staging"),
+        sync.Lifecycle(
+            "billing", client=sync_client, namespace="eu", config=dict, config_namespace="billing"
+        ),
+    ):
+        accepted.load()
+        accepted.close()
+
+    billing.close()
+    renamed = reporting("shop", sync_client)
+    renamed.load()
+    renamed.close()
+
+
+@pytest.mark.parametrize("kind", ["folkmoot", "etcd"])
+def test_j_15_j_16_the_permissions_of_role_permit_suffice_and_none_is_needed(kind: str) -> None:
+    roles = {
+        "prod": "--job=report --config-report=billing",
+        "staging": "--job=report --config=billing",
+        "blind": "--lead=other",
+    }
+    commands = ["user add root:secret", "role add root", "user grant-role root root"]
+    for role, permissions in roles.items():
+        commands += [f"user add {role}:secret", f"role add {role}", f"user grant-role {role} {role}"]
+        commands.append(f"role permit {role} {permissions}")
+
+    store = Store(kind)
+    try:
+        for command in [*commands, "auth enable"]:
+            subprocess.run([BINARY, "--endpoints", store.endpoint, *command.split()], check=True)
+        prod, staging, blind = (sync.Client(store.endpoint, user=role, password="secret") for role in roles)
+        with prod, staging, blind:
+            for client in prod, staging, blind:
+                client.verify()
+            running = reporting("billing", prod, config=dict)
+            running.load()
+
+            with pytest.raises(folkmoot.FailedPrecondition, match='name="report"'):
+                reporting("shop", staging).load()
+            with pytest.raises(folkmoot.FailedPrecondition, match='name="billing"'):
+                sync.Lifecycle("billing", client=staging, namespace="staging", config=dict).load()
+            for accepted in reporting("billing", staging, config=dict), reporting("shop", blind):
+                accepted.load()
+                accepted.close()
+            running.close()
+    finally:
+        store.close()
+
+
+@pytest.mark.tier2
+def test_j_16_a_conflict_after_an_outage_holds_back_the_job(
+    own_server: Store, caplog: pytest.LogCaptureFixture
+) -> None:
+    with sync.Client(own_server.endpoint, request_timeout=1) as client:
+        billing, shop = reporting("billing", client), reporting("shop", client)
+        billing.start(ADDRESS)
+        own_server.pause()
+        shop.start(ADDRESS)
+        own_server.resume()
+
+        eventually_sync("the error", lambda: 'other_service="billing"' in caplog.text)
+        assert client.get("report/by-shop") is None
+
+        billing.close()
+        eventually_sync("a tick", lambda: client.get("report/by-shop") is not None)
+        shop.close()
 
 
 async def test_r_15_an_unknown_server_is_registered_once_it_accepts_connections(client: Client) -> None:

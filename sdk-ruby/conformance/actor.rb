@@ -170,7 +170,8 @@ class Actor
   def config(a) = @client.config(a[:namespace])
 
   def hello(a)
-    # Ruby has no option for a password command, only the variables.
+    # Ruby has no options for an environment and a password command, only the variables.
+    ENV["FOLKMOOT_ENVIRONMENT"] = a[:environment]
     ENV["FOLKMOOT_PASSWORD_COMMAND"] = a[:password_command]
     ENV["FOLKMOOT_USER"] = a[:password_command] && a.delete(:user)
     @client = Folkmoot::Client.public_send(a[:lazy] ? :new : :open, a[:endpoints], **a.slice(:user, :password, :tls))

@@ -70,6 +70,8 @@ pub struct ConnectOptions {
     pub instance_id: Option<String>,
     /// The command line as the language sees it, from which the default instance id is generated.
     pub program_arguments: Option<Vec<String>>,
+    /// The environment to work in; the empty name selects none.
+    pub environment: Option<String>,
 }
 
 /// Omits the private key.
@@ -126,6 +128,9 @@ fn builder(options: ConnectOptions) -> Result<sdk::ClientBuilder> {
     let mut builder = sdk::Client::builder().namespace(options.namespace);
     if let Some(endpoints) = options.endpoints {
         builder = builder.endpoints(endpoints);
+    }
+    if let Some(name) = options.environment {
+        builder = builder.environment(name);
     }
 
     builder = match (options.user, options.password, options.password_command) {
@@ -290,7 +295,8 @@ impl Client {
         }
 
         let lock = async { Ok(Resource::Lock(self.sdk()?.lock_as(&name, mode, options).await?)) };
-        let full_name = [&self.0.prefix, name.as_bytes()].concat();
+        let environment = sdk::environments::prefix_of(self.0.client.environment().unwrap_or_default())?;
+        let full_name = [environment.as_bytes(), &self.0.prefix, name.as_bytes()].concat();
         ffi_future(holders.load_full().get()?.acquire(&full_name, mode, caller, lock)).await
     }
 
@@ -311,6 +317,17 @@ impl Client {
         let full_prefix = [&*self.0.prefix, &prefix].concat();
         let client = self.sdk()?.namespace(prefix);
         Ok(Self::wrap(self.0.life.clone(), full_prefix, client))
+    }
+
+    /// Returns the environment that this client works in, if it has one.
+    pub fn environment(&self) -> Option<String> {
+        self.0.client.environment().map(str::to_owned)
+    }
+
+    /// Returns a client with the same key prefix that works in another environment, or for the empty name in none.
+    pub fn in_environment(&self, name: String) -> Result<Self, BridgeError> {
+        let client = self.sdk()?.in_environment(&name)?;
+        Ok(Self::wrap(self.0.life.clone(), self.0.prefix.clone(), client))
     }
 
     /// Returns the name of the application in all recipes.

@@ -7,8 +7,9 @@
 //! # Types
 //!
 //! **Handles**: [`Client`], [`Session`], [`Mutex`], [`Election`], [`Held`], [`Claims`], [`View`], [`Stm`], [`Registry`],
-//! [`Registration`], [`Balancer`], [`Pick`], [`Config`], [`ConfigReader`], [`Auth`]. They are `Clone + Send + Sync`,
-//! and clones refer to the same object. Every method takes `&self`, so a binding clones the handle into a future:
+//! [`Registration`], [`Balancer`], [`Pick`], [`Config`], [`ConfigReader`], [`Declarations`], [`Auth`]. They are
+//! `Clone + Send + Sync`, and clones refer to the same object.
+//! Every method takes `&self`, so a binding clones the handle into a future:
 //! `let client = self.0.clone(); async move { client.put(put).await }`. In a forked child, a [`Client`] opens new
 //! connections, which its [`Registry`], [`Config`], [`ConfigReader`] and [`Auth`] use too.
 //! All other handles return `FORKED` there, and
@@ -63,6 +64,7 @@
 mod admin;
 mod client;
 mod config;
+mod declarations;
 mod election;
 mod error;
 mod ffi_guard;
@@ -86,6 +88,7 @@ pub use config::{
     Attachment, Candidate, Config, ConfigCheck, ConfigDocument, ConfigEventRecord, ConfigReader, ConfigState,
     ConfigStream,
 };
+pub use declarations::Declarations;
 pub use election::{Election, LeaderStream};
 pub use error::BridgeError;
 pub use ffi_guard::{detached, runtime};

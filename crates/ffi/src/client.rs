@@ -38,6 +38,7 @@ struct ConnectOptions {
     bind_leases: Option<bridge::BindLeases>,
     instance_id: Option<String>,
     program_arguments: Option<Vec<String>>,
+    environment: Option<String>,
 }
 
 #[uniffi::export]
@@ -62,6 +63,14 @@ impl NativeClient {
 
     pub fn namespace(&self, prefix: Bytes) -> Result<Self> {
         Ok(Self(self.0.namespace(prefix)?))
+    }
+
+    pub fn environment(&self) -> Option<String> {
+        self.0.environment()
+    }
+
+    pub fn in_environment(&self, name: String) -> Result<Self> {
+        Ok(Self(self.0.in_environment(name)?))
     }
 
     pub fn instance_id(&self) -> String {

@@ -39,6 +39,10 @@ impl NativeClient {
         Ok(NativeClaims(self.0.candidate(name, options, check, event_loop)?))
     }
 
+    pub fn declarations(&self, service: String, namespace: String) -> Result<NativeDeclarations> {
+        Ok(NativeDeclarations(self.0.declarations(service, namespace)?))
+    }
+
     pub fn last_run(&self, call: i64, name: String) {
         start_call!(call, self.0 => last_run(name));
     }
@@ -98,6 +102,24 @@ impl NativeClaims {
     pub fn leave(&self, call: i64) {
         let done = self.0.leave();
         start(call, Task::Detached, Box::pin(async { Ok(done.await?.into()) }));
+    }
+}
+
+#[derive(uniffi::Object)]
+pub struct NativeDeclarations(bridge::Declarations);
+
+#[uniffi::export]
+impl NativeDeclarations {
+    pub fn declare(&self, call: i64, recipes: Vec<String>, config: Option<String>) {
+        start_call!(call, self.0 => declare(recipes, config));
+    }
+
+    pub fn permits(&self, recipe: String) -> Result<bool> {
+        Ok(self.0.permits(recipe)?)
+    }
+
+    pub fn end_all(&self, call: i64) {
+        start_call!(call, self.0 => end());
     }
 }
 

@@ -78,11 +78,14 @@ test('cluster workers are one instance, and no request fails when one of them st
   const { client, run, instances } = await setUp(t)
   const { child, exited, errors } = run('cluster.mjs')
   // A worker campaigns after it has registered.
-  await until('both workers', async () => (await client.get(prefix('leaders/indexer/'))).kvs.length === 2)
+  await until(
+    'both workers',
+    async () => (await client.get(prefix('apps/catalog/indexer/'))).kvs.length === 2,
+  )
   const before = await instances()
   assert.equal(before.length, 1)
 
-  const leader = await client.leader('leaders/indexer')
+  const leader = await client.leader('apps/catalog/indexer')
   const pid = Number(`${leader?.value}`.split(':').at(-1))
   process.kill(pid, 'SIGTERM')
   const callers = Array.from({ length: 4 }, () => new Agent({ keepAlive: true }))

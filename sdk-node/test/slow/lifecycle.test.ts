@@ -271,3 +271,37 @@ test('during an outage, a service can stop, or start and register later', LIMIT,
   assert.equal((await until('the registration', () => instanceOf('patient'))).health, 'up')
   assert.equal(await instanceOf('cancelled'), undefined)
 })
+
+test('J-15: another service or namespace is refused, unless it has its own environment', LIMIT, async () => {
+  const reporting = (service: string, options?: LifecycleOptions<unknown>) => {
+    const lifecycle = lifecycleOf(service, options)
+    lifecycle.every('shared/report', '1h', () => {})
+    return lifecycle
+  }
+  const config = z.object({})
+  await using billing = reporting('billing', { config })
+  await billing.start(ADDRESS)
+
+  await using shop = reporting('shop')
+  await assert.rejects(shop.start(ADDRESS), {
+    code: 'FAILED_PRECONDITION',
+    message: /other_service="billing"/,
+  })
+  await using staging = lifecycleOf('billing', { namespace: 'staging', config })
+  await assert.rejects(staging.load(), /same configuration.*other_namespace="default"/)
+  await using late = lifecycleOf('late')
+  await late.load()
+  late.lead('shared/report', () => {})
+  await assert.rejects(late.start(ADDRESS), /other_service="billing"/)
+
+  await using replica = reporting('billing', { config })
+  await replica.load()
+  await using sharing = lifecycleOf('billing', { namespace: 'eu', config, configNamespace: 'billing' })
+  await sharing.load()
+  await using separate = reporting('shop', { environment: 'staging' })
+  await separate.start(ADDRESS)
+  assert.deepEqual([client.environment, separate.client.environment], [undefined, 'staging'])
+  assert.equal((await client.inEnvironment('staging').registry().resolve('shop')).length, 1)
+  assert.equal(await instanceOf('shop'), undefined)
+  assert.throws(() => client.inEnvironment('Prod'), /lowercase/)
+})

@@ -4,14 +4,17 @@ from __future__ import annotations
 
 import inspect
 import logging
+import os
 import socket
 import time
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import AbstractAsyncContextManager, suppress
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, Generic, TypeVar
 
 from . import _encode as enc
+from . import _native as native
 from ._asgi import serve
 from ._call import settle
 from ._client import Client
@@ -51,11 +54,14 @@ class _Recipe:
     run: Callable[[], Awaitable[object]]
     grace: float
     is_leader: bool
+    is_exclusive: bool = True
+    """Whether only one service may use the name. Several may consume a queue."""
 
-    async def keep_running(self, task: Task) -> None:
+    async def keep_running(self, declarations: native.Declarations, task: Task) -> None:
         while not task.is_cancelled:
             try:
-                await self.run()
+                if declarations.permits(self.name):
+                    await self.run()
             except Exception as error:  # noqa: BLE001
                 if not (task.is_cancelled and isinstance(error, FolkmootError)):
                     log.error("leader or job failed name=%r error=%r", self.name, error)
@@ -73,6 +79,7 @@ class Lifecycle(Generic[T]):
         self,
         service: str,
         *,
+        environment: str | None = None,
         namespace: str = "default",
         config: type[T] | Callable[[dict[str, Any]], T] | None = None,
         config_namespace: str | None = None,
@@ -86,6 +93,8 @@ class Lifecycle(Generic[T]):
     ) -> None:
         """Describe the service.
 
+        :param environment: the environment, such as ``prod``; by default that of ``client``, or else
+            ``FOLKMOOT_ENVIRONMENT``.
         :param namespace: namespace of the registry.
         :param config: model of the configuration, as for ``Config.typed``.
         :param config_namespace: namespace of the configuration; the service's name by default.
@@ -106,8 +115,11 @@ class Lifecycle(Generic[T]):
         self._namespace = enc.text(namespace, "namespace")
         self._model = config
         self._config_namespace = enc.optional_text(config_namespace, "config_namespace") or service
+        # A configuration that is named explicitly is shared on purpose.
+        self._default_config = service if config is not None and config_namespace is None else None
         self._config_options = dict(config_options or {})
-        self._client = client
+        self._environment = None if environment is None else enc.text(environment, "environment", empty=True)
+        self._client = client if client is None or environment is None else client.in_environment(environment)
         self._owns_client = client is None
         self._host = enc.optional_text(host, "host")
         self._port = None if port is None else enc.u32(port, "port")
@@ -118,6 +130,8 @@ class Lifecycle(Generic[T]):
         self._recipes: list[_Recipe] = []
         self._validations: list[Callable[[], object]] = []
         self._tasks: dict[_Recipe, Task] = {}
+        self._declarations: dict[int, native.Declarations] = {}
+        """By process id, because a forked worker cannot use those of its parent."""
         self._reader: TypedConfig[T] | None = None
         self._registration: Registration | None = None
         self._stopped_at: float | None = None
@@ -126,7 +140,7 @@ class Lifecycle(Generic[T]):
     def client(self) -> Client:
         """The client, for other calls such as locks and balancers."""
         if self._client is None:
-            self._client = Client()
+            self._client = Client(environment=self._environment)
         return self._client
 
     @property
@@ -228,7 +242,7 @@ class Lifecycle(Generic[T]):
             async def run() -> None:
                 await self.client.consume(name, work, **options)
 
-            self._declare(_Recipe(name, run, options["grace"], is_leader=False))
+            self._declare(_Recipe(name, run, options["grace"], is_leader=False, is_exclusive=False))
             self._validations.append(lambda: self.client._consumer(name, **options))
             return function
 
@@ -244,10 +258,17 @@ class Lifecycle(Generic[T]):
         return serve(self)
 
     async def load(self) -> None:
-        """Check the declared jobs, and load the configuration. Call it before the server listens."""
+        """Check the declared jobs, and load the configuration. Call it before the server listens.
+
+        Raises ``FailedPrecondition`` if a running lifecycle of another service or registry namespace has one
+        of the jobs or elections, or gets the same configuration by default.
+        """
         client = self.client
         for validate in self._validations:
             validate()
+
+        names = [recipe.name for recipe in self._recipes if recipe.is_exclusive]
+        await settle(self._own_declarations().declare(names, self._default_config))
 
         if self._model is not None and self._reader is None:
             config = client.config(self._config_namespace)
@@ -268,7 +289,9 @@ class Lifecycle(Generic[T]):
         options = self._registration_options
         self._registration = await registry.register(self._service, host=host, port=port, drain=0, **options)
         self._stopped_at = None
-        self._tasks = {recipe: Task(recipe.name, recipe.keep_running) for recipe in self._recipes}
+        declarations = self._own_declarations()
+        for recipe in self._recipes:
+            self._tasks[recipe] = Task(recipe.name, partial(recipe.keep_running, declarations))
 
     async def drain(self) -> None:
         """Resign, stop claiming ticks, and drain the instance. The server must keep serving meanwhile."""
@@ -307,6 +330,11 @@ class Lifecycle(Generic[T]):
             raise ValueError(f"another leader or job has this name, choose a new one name={recipe.name!r}")
         self._recipes.append(recipe)
 
+    def _own_declarations(self) -> native.Declarations:
+        # Threads may load the configuration at once, and only ``setdefault`` is atomic.
+        empty = self.client._native.declarations(self._service, self._namespace)
+        return self._declarations.setdefault(os.getpid(), empty)
+
     def _public_address(self, addresses: tuple[Any, ...]) -> tuple[str | None, int]:
         """Return the host and port to register. Without a host, ``register`` finds one."""
         for address in addresses:
@@ -337,6 +365,8 @@ class Lifecycle(Generic[T]):
         if self._reader is not None:
             self._reader.stop()
             self._reader = None
+        if (declarations := self._declarations.pop(os.getpid(), None)) is not None:
+            await settle(declarations.end())
         if (client := self._client) is None:
             return
 

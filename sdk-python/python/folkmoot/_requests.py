@@ -54,6 +54,7 @@ class Options(TypedDict):
     auto_sync: float | None
     bind_leases: str | None
     instance_id: str | None
+    environment: str | None
 
 
 def native_client(options: Options) -> native.Client:
@@ -81,6 +82,7 @@ class ClientBase:
         auto_sync: object,
         bind_leases: object,
         instance_id: object,
+        environment: object,
     ) -> None:
         options: Options = {
             "endpoints": enc.endpoints(endpoints),
@@ -96,8 +98,11 @@ class ClientBase:
             if bind_leases is None
             else enc.choice(bind_leases, "bind_leases", BindLeases),
             "instance_id": enc.optional_text(instance_id, "instance_id"),
+            "environment": None if environment is None else enc.text(environment, "environment", empty=True),
         }
         client = native_client(options)
+        # A process that unpickles this client must work in the same environment.
+        options["environment"] = client.environment() or ""
         if options["endpoints"] is None:
             # Store the endpoints, because a process that unpickles this client may have a different
             # environment.
@@ -118,7 +123,13 @@ class ClientBase:
     def __repr__(self) -> str:
         options = self._options
         namespace = f", namespace={options['namespace']!r}" if options["namespace"] else ""
-        return f"{type(self).__name__}({','.join(options['endpoints'] or ())!r}{namespace})"
+        environment = f", environment={self.environment!r}" if self.environment else ""
+        return f"{type(self).__name__}({','.join(options['endpoints'] or ())!r}{namespace}{environment})"
+
+    @property
+    def environment(self) -> str | None:
+        """The environment that this client works in, if it has one."""
+        return self._native.environment()
 
     @property
     def instance_id(self) -> str:
@@ -152,6 +163,11 @@ class ClientBase:
         added = enc.key(prefix, "prefix")
         options: Options = {**self._options, "namespace": self._options["namespace"] + added}
         return options, self._native.namespace(added)
+
+    def _moved_to(self, environment: object) -> tuple[Options, native.Client]:
+        name = enc.text(environment, "name", empty=True)
+        options: Options = {**self._options, "environment": name}
+        return options, self._native.in_environment(name)
 
     def _job(
         self,

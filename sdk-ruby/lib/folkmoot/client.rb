@@ -38,7 +38,7 @@ module Folkmoot
         password_command: nil, tls: tls.nil? ? nil : tls_options(**Arg.of_type(tls, Hash, :tls)),
         bind_leases: bind_leases.nil? ? nil : Arg.choice(bind_leases, Raw::BindLeases, :bind_leases),
         # Servers such as Puma overwrite the command line of each worker with a title.
-        instance_id: nil, program_arguments: [Process.argv0, *ARGV].map { _1.to_s.dump },
+        instance_id: nil, environment: nil, program_arguments: [Process.argv0, *ARGV].map { _1.to_s.dump },
         **Arg.times(connect_timeout:, request_timeout:, auto_sync:)
       )
       @handle = Calls.now { Native::NativeClient.new(options) }

@@ -10,6 +10,8 @@ pub(crate) mod claim_loop;
 pub mod config;
 pub(crate) mod cron;
 #[doc(hidden)]
+pub mod declarations;
+#[doc(hidden)]
 pub mod decode;
 pub mod election;
 pub(crate) mod fence;

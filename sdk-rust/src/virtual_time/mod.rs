@@ -4,6 +4,7 @@
 
 mod clocks;
 mod consumers;
+mod declarations;
 mod leaders;
 #[cfg(feature = "opentelemetry")]
 mod metrics;

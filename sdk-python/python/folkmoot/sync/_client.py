@@ -97,6 +97,7 @@ class Client(ClientBase):
         auto_sync: float | None = None,
         bind_leases: BindLeases | None = None,
         instance_id: str | None = None,
+        environment: str | None = None,
     ) -> None:
         """Configure the client, without connecting yet.
 
@@ -118,6 +119,8 @@ class Client(ClientBase):
             registrations. With ``"all"``, a faulty proxy can let two leaders work for a moment.
         :param instance_id: names this application in all recipes. The default is ``FOLKMOOT_INSTANCE_ID``, or
             else an id generated from the pod or host name, which the workers of one server share.
+        :param environment: the environment, such as ``prod``, whose keys, services, configurations and jobs
+            are separate from all others. The default is ``FOLKMOOT_ENVIRONMENT``, and ``""`` selects none.
         """
         super().__init__(
             endpoints,
@@ -131,6 +134,7 @@ class Client(ClientBase):
             auto_sync,
             bind_leases,
             instance_id,
+            environment,
         )
 
     def __enter__(self) -> Client:
@@ -162,6 +166,13 @@ class Client(ClientBase):
         inner._open(*self._within(prefix))
         inner._stops = self._stops
         return inner
+
+    def in_environment(self, name: str) -> Client:
+        """Return a client with the same connections that works in another environment; in none for ``""``."""
+        other = object.__new__(type(self))
+        other._open(*self._moved_to(name))
+        other._stops = self._stops
+        return other
 
     def get(self, key: Text, *, revision: int = 0, serializable: bool = False) -> KeyValue | None:
         """Read one key; return ``None`` if it does not exist. The read is linearizable by default.
@@ -561,8 +572,8 @@ class Client(ClientBase):
 
         return acquire()
 
-    def registry(self, namespace: str, *, zone: str = "") -> Registry:
-        """Return the registry of a namespace. ``zone`` is this process's zone, which balancers prefer."""
+    def registry(self, namespace: str = "default", *, zone: str = "") -> Registry:
+        """Return the service registry. ``zone`` is this process's zone, which balancers prefer."""
         registry = self._native.registry(enc.text(namespace, "namespace"), enc.text(zone, "zone", empty=True))
         return Registry(registry, namespace, self._options["endpoints"] or [])
 

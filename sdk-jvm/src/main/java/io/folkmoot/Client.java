@@ -51,6 +51,16 @@ public final class Client implements AutoCloseable {
         return new Client(Calls.get(() -> handle.namespace(Bytes.of(prefix).array)));
     }
 
+    /** Returns the environment that this client works in, if it has one. */
+    public Optional<String> environment() {
+        return Optional.ofNullable(handle.environment());
+    }
+
+    /** Returns a client that works in another environment, or for the empty name in none. Closing either closes both. */
+    public Client inEnvironment(String name) {
+        return new Client(Calls.get(() -> handle.inEnvironment(name)));
+    }
+
     /** Returns the name of this application in all recipes. */
     public String instanceId() {
         return handle.instanceId();
@@ -351,6 +361,11 @@ public final class Client implements AutoCloseable {
         return Calls.get(() -> handle.job(name, schedule, options.toNative()));
     }
 
+    /** Returns empty declarations for a service in a registry namespace, for a framework that starts its jobs. */
+    public Declarations declarations(String service, String namespace) {
+        return new Declarations(this, Calls.get(() -> handle.declarations(service, namespace)));
+    }
+
     /** Returns the latest run of a job. */
     public Optional<JobRun> lastRun(String name) {
         return Calls.await(lastRunAsync(name));
@@ -578,6 +593,11 @@ public final class Client implements AutoCloseable {
 
     public CompletableFuture<EventStream<LeaderEvent>> observeAsync(String name) {
         return Calls.stream(call -> handle.observe(call, name));
+    }
+
+    /** Returns the service registry of the default namespace. */
+    public Registry registry() {
+        return registry("default");
     }
 
     public Registry registry(String namespace) {

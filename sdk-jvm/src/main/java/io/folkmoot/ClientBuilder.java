@@ -16,7 +16,7 @@ public final class ClientBuilder {
     private byte[] namespace = {};
     private Duration connectTimeout, requestTimeout, autoSync;
     private io.folkmoot.internal.records.BindLeases bindLeases;
-    private String instanceId;
+    private String instanceId, environment;
 
     ClientBuilder() {}
 
@@ -41,6 +41,15 @@ public final class ClientBuilder {
 
     public ClientBuilder tls(Tls tls) {
         this.tls = tls.toNative();
+        return this;
+    }
+
+    /**
+     * Sets the environment, such as {@code prod}, whose keys, services, configurations and jobs are separate from all
+     * others. The default is {@code FOLKMOOT_ENVIRONMENT}, and the empty name selects none.
+     */
+    public ClientBuilder environment(String name) {
+        environment = name;
         return this;
     }
 
@@ -92,7 +101,7 @@ public final class ClientBuilder {
         Calls.open();
         var options = new ConnectOptions(
                 endpoints, user, password, passwordCommand, tls, namespace, connectTimeout, requestTimeout, autoSync,
-                bindLeases, instanceId, /* programArguments= */ null);
+                bindLeases, instanceId, /* programArguments= */ null, environment);
         return new Client(Calls.get(() -> new NativeClient(options)));
     }
 

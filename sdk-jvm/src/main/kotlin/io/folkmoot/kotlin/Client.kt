@@ -77,6 +77,7 @@ public class Client(public val java: io.folkmoot.Client) : AutoCloseable {
          * @param bindLeases the leases that end about a second after this process dies; by default those of registrations
          * @param passwordCommand shell command that prints the password of [user]; each login runs it again
          * @param instanceId names this application in all recipes; by default `FOLKMOOT_INSTANCE_ID`, or generated
+         * @param environment the environment, such as `prod`; by default `FOLKMOOT_ENVIRONMENT`, and none if empty
          */
         public suspend fun connect(
             endpoints: List<String>? = null,
@@ -91,6 +92,7 @@ public class Client(public val java: io.folkmoot.Client) : AutoCloseable {
             bindLeases: BindLeases? = null,
             passwordCommand: String? = null,
             instanceId: String? = null,
+            environment: String? = null,
         ): Client {
             val builder = io.folkmoot.Client.builder().auth(user, password).namespace(namespace)
                 .connectTimeout(connectTimeout?.toJavaDuration())
@@ -100,10 +102,14 @@ public class Client(public val java: io.folkmoot.Client) : AutoCloseable {
             tls?.let(builder::tls)
             bindLeases?.let(builder::bindLeases)
             instanceId?.let(builder::instanceId)
+            environment?.let(builder::environment)
             passwordCommand?.let { builder.authCommand(user, it) }
             return Client(if (lazy) builder.connectLazy() else builder.connectAsync().await { it.close() })
         }
     }
+
+    /** The environment that this client works in, if it has one. */
+    public val environment: String? get() = java.environment().getOrNull()
 
     /** The name of this application in all recipes. */
     public val instanceId: String get() = java.instanceId()
@@ -122,6 +128,9 @@ public class Client(public val java: io.folkmoot.Client) : AutoCloseable {
 
     /** Returns a client that adds this prefix to all keys. Closing either client closes both. */
     public fun namespace(prefix: String): Client = Client(java.namespace(prefix))
+
+    /** Returns a client that works in another environment, or for the empty name in none. Closing either closes both. */
+    public fun inEnvironment(name: String): Client = Client(java.inEnvironment(name))
 
     public suspend fun get(key: String): KeyValue? = java.getAsync(key).await().getOrNull()
 
@@ -378,7 +387,8 @@ public class Client(public val java: io.folkmoot.Client) : AutoCloseable {
     public fun observe(name: String): Events<LeaderEvent> = events { java.observeAsync(name) }
 
     /** Returns a registry. Its balancers prefer instances in [zone]. */
-    public fun registry(namespace: String, zone: String = ""): Registry = Registry(java.registry(namespace, zone))
+    public fun registry(namespace: String = "default", zone: String = ""): Registry =
+        Registry(java.registry(namespace, zone))
 
     public fun config(namespace: String): Config = Config(java.config(namespace))
 

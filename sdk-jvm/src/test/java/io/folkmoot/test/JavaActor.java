@@ -241,7 +241,7 @@ public final class JavaActor {
     }
 
     private Object hello(Args a) {
-        var builder = Client.builder().endpoints(a.texts("endpoints"));
+        var builder = Client.builder().endpoints(a.texts("endpoints")).environment(a.text("environment"));
         builder.auth(a.textOrNull("user"), a.textOrNull("password"));
         builder.authCommand(a.textOrNull("user"), a.textOrNull("password_command"));
         if (a.tls() != null) {

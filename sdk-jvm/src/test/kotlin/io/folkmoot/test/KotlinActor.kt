@@ -235,7 +235,7 @@ object KotlinActor {
         val (user, password) = a.textOrNull("user") to a.textOrNull("password")
         client = Client.connect(
             a.texts("endpoints"), user, password, a.tls(),
-            lazy = a.flag("lazy"), passwordCommand = a.textOrNull("password_command"),
+            lazy = a.flag("lazy"), passwordCommand = a.textOrNull("password_command"), environment = a.text("environment"),
         )
         folder = Path.of(a.text("folder"))
         if (a.has("ttl")) session = client.session(a.time("ttl"), allowShortTtl = true)
