@@ -12,7 +12,7 @@ use super::formats::slots::{ItemText, Replacements, Scalar};
 use super::formats::tree::{Items, Selection};
 use super::releases::ledger::Rollout;
 use super::rules::{self, Evidence, Outcome, ReleaseState, Start};
-use super::secrets::cipher::{self, Keyring, Recipients};
+use super::secrets::cipher::{self, Binding, Keyring, Recipients};
 use crate::recipes::go_vectors::{Generator, PART_SEPARATOR, check, committed};
 
 /// A case with a larger tree only states that it is accepted.
@@ -152,11 +152,11 @@ fn the_vectors_of_release_rules_are_current() {
     check("release_rules.json", cases);
 }
 
-fn decrypts_to(case: &Value, secret: &Scalar) -> bool {
+fn decrypts_to(case: &Value, binding: &Binding, secret: &Scalar) -> bool {
     let file = tempfile::NamedTempFile::new().unwrap();
     fs::write(&file, case["key"].as_str().unwrap()).unwrap();
     let keyring = Keyring::load(Some(&file.path().to_owned()));
-    keyring.decrypt("shop", case["ciphertext"].as_str().unwrap()).as_ref() == Ok(secret)
+    keyring.decrypt(binding, case["ciphertext"].as_str().unwrap()).as_ref() == Ok(secret)
 }
 
 /// Encryption is random, so a committed case stays for as long as it can be decrypted.
@@ -166,13 +166,24 @@ fn the_vectors_of_secrets_are_current() {
     let old: Vec<Value> = serde_json::from_slice(&fs::read(committed("secrets.json")).unwrap()).unwrap();
     let literal = Scalar { text: "0123".to_owned(), is_literal: true };
 
-    let cases = [Scalar::text("pä\"ss\nword"), Scalar::text(POST_QUANTUM), literal].map(|secret| {
-        if let Some(case) = old.iter().find(|case| decrypts_to(case, &secret)) {
+    let secrets = [
+        (None, Scalar::text("pä\"ss\nword")),
+        (None, Scalar::text(POST_QUANTUM)),
+        (None, literal),
+        (Some("prod"), Scalar::text("config/shop/\nbound")),
+    ];
+
+    let cases = secrets.map(|(environment, secret)| {
+        let binding = Binding::new(environment, "shop");
+        if let Some(case) = old.iter().find(|case| decrypts_to(case, &binding, &secret)) {
             return case.clone();
         }
         let (key, recipient) = cipher::generate_key(secret.text == POST_QUANTUM);
-        let ciphertext = Recipients::parse([recipient]).unwrap().encrypt("shop", &secret).unwrap();
-        json!({"key": key, "ciphertext": ciphertext, "text": secret.text, "is_literal": secret.is_literal})
+        let ciphertext = Recipients::parse([recipient]).unwrap().encrypt(&binding, &secret).unwrap();
+        json!({
+            "key": key, "ciphertext": ciphertext, "text": secret.text, "is_literal": secret.is_literal,
+            "environment": environment,
+        })
     });
     check("secrets.json", cases);
 }

@@ -40,6 +40,8 @@ pub use formats::paths::{Found, Lookup, NameKind};
 #[doc(hidden)]
 pub use formats::scalars::{OCTAL_ADVICE, is_ambiguous_octal};
 pub use namespace::Config;
+#[doc(hidden)]
+pub use publishing::copy::{CopyOptions, CopyPlan};
 pub use publishing::preview::Preview;
 #[doc(hidden)]
 pub use publishing::publish::PublishOptions;
@@ -61,6 +63,8 @@ pub use secrets::cipher::generate_key;
 pub use secrets::encryption::check_round_trip;
 pub use secrets::masking::ItemChange;
 pub use secrets::masking::Secrets;
+#[doc(hidden)]
+pub use secrets::promotion::CopiedSecrets;
 pub use subscribing::batches::RollingRestart;
 #[doc(hidden)]
 pub use subscribing::builder::ConfigOptions;

@@ -4,6 +4,7 @@ use bytes::Bytes;
 
 use super::formats::paths::Lookup;
 use super::formats::tree::Items;
+use super::secrets::cipher::Binding;
 use super::secrets::keys::KeyOptions;
 use crate::client::Client;
 use crate::error::{Error, ErrorKind, Result};
@@ -99,7 +100,12 @@ impl Config {
     }
 
     pub(super) fn refusal(&self, why: &str) -> Error {
-        Error::new(ErrorKind::FailedPrecondition, format!("{why} namespace={:?}", self.namespace))
+        let text = format!("{why} namespace={:?}{}", self.namespace, self.client.environment_field());
+        Error::new(ErrorKind::FailedPrecondition, text)
+    }
+
+    pub(super) fn binding(&self) -> Binding {
+        Binding::new(self.client.environment(), &self.namespace)
     }
 
     pub(super) fn not_found(&self) -> Error {

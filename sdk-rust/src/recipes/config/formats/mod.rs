@@ -1,6 +1,6 @@
 //! Parses items, and builds one tree from them. Performs no I/O.
 
-mod edit;
+pub(super) mod edit;
 pub(super) mod invisible;
 pub(super) mod item;
 pub(super) mod limits;

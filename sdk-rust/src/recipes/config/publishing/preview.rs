@@ -49,7 +49,7 @@ impl Publish {
 
     async fn review_on(&self, snapshot: Snapshot, show_secrets: bool) -> Result<Preview> {
         self.check_arguments()?;
-        let revision = snapshot.revision;
+        let revision = self.source_revision.unwrap_or(snapshot.revision);
         let publish = self.completed(&snapshot);
         let Some((plan, _)) = publish.prepare(&snapshot).await? else {
             return Ok(Preview { revision, ..Preview::default() });

@@ -98,6 +98,8 @@ pub struct Publish {
     options: PublishOptions,
     /// The revision after which nothing may have changed.
     reviewed: Option<i64>,
+    /// The revision at which a copy has read its source.
+    pub(super) source_revision: Option<i64>,
     /// Describes two calls of the builder that cannot both take effect.
     contradiction: Option<String>,
 }
@@ -137,6 +139,7 @@ impl Config {
             recipients: None,
             options,
             reviewed: None,
+            source_revision: None,
             contradiction: None,
         }
     }
@@ -920,10 +923,10 @@ impl Publish {
         let sets_recipients = self.changes_recipients(snapshot);
         let may_encrypt = !config.keys.is_ciphertext_only;
         let expected = recipients.clone();
-        let namespace = config.namespace.clone();
+        let binding = config.binding();
         let encrypt = move |keyring: &Keyring| {
             let encryption = Encryption {
-                namespace: &namespace,
+                binding: &binding,
                 recipients: &recipients,
                 sets_recipients,
                 keyring,
@@ -939,7 +942,7 @@ impl Publish {
 
         // Ciphertexts are larger than their values.
         self.check_changes(&ledger::difference(&snapshot.items, &plan.items))?;
-        if !encryption::violations(&config.namespace, &plan.items, &self.secrets(snapshot), &expected)?
+        if !encryption::violations(&config.binding(), &plan.items, &self.secrets(snapshot), &expected)?
             .is_empty()
         {
             return Err(Error::internal("a secret was not encrypted, and nothing was published"));
@@ -956,7 +959,7 @@ impl Publish {
 
         for items in &states {
             if let Some((path, _)) =
-                encryption::violations(&self.config.namespace, items, &self.secrets(snapshot), recipients)?
+                encryption::violations(&self.config.binding(), items, &self.secrets(snapshot), recipients)?
                     .pop_first()
             {
                 let text =

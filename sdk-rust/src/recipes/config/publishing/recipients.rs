@@ -51,7 +51,7 @@ impl Config {
     /// [`FailedPrecondition`](crate::ErrorKind::FailedPrecondition) without recipients, or with others than expected.
     pub async fn encrypt(&self, text: &str) -> Result<String> {
         let recipients = self.trusted_recipients(&self.snapshot().await?, None)?;
-        recipients.encrypt(&self.namespace, &Scalar::text(text)).map_err(|why| self.refusal(&why))
+        recipients.encrypt(&self.binding(), &Scalar::text(text)).map_err(|why| self.refusal(&why))
     }
 
     /// Like [`Config::encrypt`], for the value of a ciphertext that `source` stores. Needs the key file of `source`.
@@ -64,10 +64,10 @@ impl Config {
 
         let owner = source.clone();
         let decrypt = move |keyring: &Keyring| {
-            keyring.decrypt(&owner.namespace, &ciphertext).map_err(|why| owner.refusal(&why))
+            keyring.decrypt(&owner.binding(), &ciphertext).map_err(|why| owner.refusal(&why))
         };
         let value = source.keys.with_keyring(&source.client, decrypt).await?;
-        recipients.encrypt(&self.namespace, &value).map_err(|why| self.refusal(&why))
+        recipients.encrypt(&self.binding(), &value).map_err(|why| self.refusal(&why))
     }
 
     /// Returns the result of [`Config::items`] with its secrets in the clear. Their quotes and escapes may differ from

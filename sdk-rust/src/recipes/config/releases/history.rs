@@ -8,6 +8,7 @@ use serde::Serialize;
 use super::ledger::{self, Head, Ledger, Manifest, Record, ReleaseKind, Verdict};
 use super::states::Track;
 use super::writer::{Writer, writers};
+use crate::environments;
 use crate::error::{Error, ErrorKind, Result};
 use crate::kv::{Get, KeyValue, Txn};
 use crate::pages::too_large;
@@ -18,8 +19,9 @@ use crate::recipes::config::namespace::{
     items_prefix,
 };
 use crate::recipes::config::rules::{self, ReleaseState};
-use crate::recipes::config::secrets::encryption;
+use crate::recipes::config::secrets::cipher::Keyring;
 use crate::recipes::config::secrets::masking::{ItemChange, Secrets};
+use crate::recipes::config::secrets::{encryption, promotion};
 use crate::table::ENTRY_BYTES;
 
 /// Most items whose time and author are looked up for one change from outside.
@@ -193,7 +195,7 @@ impl Snapshot {
     }
 
     /// Returns the JSON pointers that the kept releases have recorded as secrets, and those of the ciphertexts in use.
-    fn secret_places(&self) -> impl Iterator<Item = String> {
+    pub fn secret_places(&self) -> impl Iterator<Item = String> {
         let mut encrypted = Vec::new();
         for (path, value) in &self.items {
             encrypted
@@ -243,13 +245,24 @@ impl Config {
 
         // A prefix of plain keys has no schema, but it may cover the stored keys of namespaces: `config/` those of all,
         // and `config/NAME` those of one. Their secrets have other places in that form, so any secret hides all values.
-        let covered = match self.namespace.strip_prefix("config/").and_then(|rest| rest.split('/').next()) {
+        if environments::PREFIX.starts_with(&self.namespace) {
+            return Ok(Secrets::all());
+        }
+        let (client, prefix) = match environments::split(self.namespace.as_bytes()) {
+            Some((name, rest)) => {
+                let prefix = str::from_utf8(rest).ok().filter(|rest| !rest.is_empty()).unwrap_or("config/");
+                (self.client.namespace(environments::prefix_of(name)?), prefix)
+            }
+            None => (self.client.clone(), self.namespace.as_str()),
+        };
+
+        let covered = match prefix.strip_prefix("config/").and_then(|rest| rest.split('/').next()) {
             None => Vec::new(),
-            Some("") => self.client.configs().await?,
+            Some("") => client.configs().await?,
             Some(name) => vec![name.to_owned()],
         };
         for name in covered {
-            if !self.client.config(name).snapshot().await?.secrets(None).is_empty() {
+            if !client.config(name).snapshot().await?.secrets(None).is_empty() {
                 return Ok(Secrets::all());
             }
         }
@@ -353,7 +366,9 @@ impl Config {
     }
 
     /// Returns the items that differ from those of `base`, without the staged values of rollouts. A value that is a
-    /// secret in one of the namespaces is hidden in both.
+    /// secret in one of the namespaces is hidden in both. `base` may lie in another environment.
+    ///
+    /// Encrypted secrets always differ, unless this namespace's [key file](Config::age_key_file) decrypts both.
     ///
     /// # Errors
     /// [`NotFound`](ErrorKind::NotFound) if a namespace does not exist.
@@ -367,6 +382,7 @@ impl Config {
             if snapshot.head.rollout.is_some() {
                 tracing::warn!(
                     namespace = config.namespace,
+                    environment = config.client.environment(),
                     "a rollout is running, its values are not compared"
                 );
             }
@@ -378,7 +394,12 @@ impl Config {
             let places = old.secret_places().chain(new.secret_places());
             Secrets::new(old.schema.iter().chain(&new.schema), places.collect())
         };
-        Ok(item_changes(&old.items, &new.items, &secrets))
+
+        let before = (base.binding(), old.items.clone());
+        let after = (self.binding(), new.items);
+        let align = move |keyring: &Keyring| Ok(promotion::with_equal_ciphertexts(before, after, keyring));
+        let new_items = self.keys.with_keyring(&self.client, align).await?;
+        Ok(item_changes(&old.items, &new_items, &secrets))
     }
 
     /// Like [`Self::snapshot`], but fails with `NotFound` if the namespace has neither releases nor items.

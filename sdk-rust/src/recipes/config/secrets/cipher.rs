@@ -1,7 +1,7 @@
 //! Keys, recipients and the ciphertext of one value. Only this module uses `age`.
 //!
 //! A ciphertext is the text `folkmoot-age:FINGERPRINT:BASE64`. Its last part is an ordinary age file, which holds the
-//! [`namespace_line`] and then the value. The fingerprint lets a publisher without a key check the namespace and the
+//! line of its [`Binding`] and then the value. The fingerprint lets a publisher without a key check the namespace and the
 //! recipients. Anyone can forge it, so each decryption checks the encrypted line.
 
 // The library prefers post-quantum keys, but `age-keygen` creates X25519 keys by default.
@@ -17,6 +17,7 @@ use age::{DecryptError, Decryptor, Encryptor, pq, x25519};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
+use crate::environments;
 use crate::error::{Error, Result};
 use crate::recipes::config::formats::slots::{LITERAL_PREFIX, Scalar};
 use crate::recipes::config::hash::sha256_hex;
@@ -41,20 +42,39 @@ const OTHER_KEYS: &str =
     "secret is encrypted to other keys than those in the key file, use the key of one of its recipients";
 const OTHER_NAMESPACE: &str =
     "secret was encrypted for another namespace, read that one by its name, or use `config copy-secret`";
+const OTHER_ENVIRONMENT: &str =
+    "secret was not encrypted for this environment, use `config copy-secret --from-environment`";
 pub(super) const UNBOUND: &str = "secret is from an earlier build, and not yet bound to its namespace; run `folkmoot config \
                                   recipients set` with the current recipients and the key";
 
-/// Returns the line that precedes each encrypted value. A name has no slash, so no such line begins with another.
-fn namespace_line(namespace: &str) -> String {
-    format!("config/{namespace}/\n")
+/// The only place where a ciphertext is valid: a namespace, in one environment or in none.
+#[derive(Clone)]
+pub(crate) struct Binding {
+    pub environment: Option<String>,
+    namespace: String,
 }
 
-/// Returns whether a plaintext begins with the line of any namespace.
-fn is_bound(plaintext: &str) -> bool {
-    plaintext
-        .strip_prefix("config/")
-        .and_then(|rest| rest.split_once('/'))
-        .is_some_and(|(_, rest)| rest.starts_with('\n'))
+impl Binding {
+    pub fn new(environment: Option<&str>, namespace: &str) -> Self {
+        Self { environment: environment.map(str::to_owned), namespace: namespace.to_owned() }
+    }
+
+    /// Returns the binding whose line begins a plaintext, if any.
+    fn of_plaintext(plaintext: &str) -> Option<Self> {
+        let (environment, rest) = environments::split(plaintext.as_bytes()).unzip();
+        let rest = rest.map_or(Ok(plaintext), str::from_utf8).ok()?;
+        let (namespace, rest) = rest.strip_prefix("config/")?.split_once('/')?;
+        rest.starts_with('\n').then(|| Self::new(environment, namespace))
+    }
+
+    /// Returns the line that precedes each encrypted value. A name has no slash, so no such line begins with another.
+    fn line(&self) -> String {
+        let Self { environment, namespace } = self;
+        match environment {
+            Some(environment) => format!("{}{environment}/config/{namespace}/\n", environments::PREFIX),
+            None => format!("config/{namespace}/\n"),
+        }
+    }
 }
 
 fn fingerprint_of(text: &str) -> String {
@@ -158,15 +178,15 @@ impl Recipients {
     }
 
     /// Returns the fingerprint that ciphertexts for these recipients have in a namespace.
-    pub fn fingerprint_in(&self, namespace: &str) -> Option<String> {
-        Some(fingerprint_of(&(namespace_line(namespace) + &self.encode()?)))
+    pub fn fingerprint_in(&self, binding: &Binding) -> Option<String> {
+        Some(fingerprint_of(&(binding.line() + &self.encode()?)))
     }
 
-    /// Returns a new ciphertext, which is valid only in `namespace`. It differs with each call.
-    pub fn encrypt(&self, namespace: &str, value: &Scalar) -> Result<String, String> {
+    /// Returns a new ciphertext, which is valid only for `binding`. It differs with each call.
+    pub fn encrypt(&self, binding: &Binding, value: &Scalar) -> Result<String, String> {
         let fingerprint =
-            self.fingerprint_in(namespace).ok_or("namespace has no recipients, set them first")?;
-        let plaintext = namespace_line(namespace) + &value.text;
+            self.fingerprint_in(binding).ok_or("namespace has no recipients, set them first")?;
+        let plaintext = binding.line() + &value.text;
         let file =
             self.age_file(plaintext.as_bytes()).map_err(|error| format!("encryption failed: {error}"))?;
         let prefix = if value.is_literal { LITERAL_PREFIX } else { TEXT_PREFIX };
@@ -222,7 +242,8 @@ pub(crate) struct Keyring {
     /// An error matters only once a secret must be decrypted.
     keys: Result<Vec<Box<dyn age::Identity>>, String>,
     pub has_file: bool,
-    /// Whether a value without a namespace line counts as one of any namespace. Only an operator's migration sets it.
+    /// Whether a value without a namespace line counts as one of any namespace outside the environments. Only an
+    /// operator's migration sets it.
     pub accepts_unbound: bool,
 }
 
@@ -250,21 +271,21 @@ impl Keyring {
     }
 
     /// Fails if a ciphertext is damaged or belongs to another namespace. Without its key, only the header is checked.
-    pub fn check_intact(&self, namespace: &str, ciphertext: &str) -> Result<(), String> {
-        match self.open(namespace, ciphertext) {
+    pub fn check_intact(&self, binding: &Binding, ciphertext: &str) -> Result<(), String> {
+        match self.open(binding, ciphertext) {
             Err(Unreadable::Invalid(why)) => Err(why.to_owned()),
             Ok(_) | Err(Unreadable::NoKey(_)) => Ok(()),
         }
     }
 
-    /// Returns the value of a ciphertext that is stored in `namespace`. Fails if it was made for another one (CF-24).
-    pub fn decrypt(&self, namespace: &str, ciphertext: &str) -> Result<Scalar, String> {
-        self.open(namespace, ciphertext).map_err(|error| match error {
+    /// Returns the value of a ciphertext that is stored at `binding`. Fails if it was made for another place (CF-24).
+    pub fn decrypt(&self, binding: &Binding, ciphertext: &str) -> Result<Scalar, String> {
+        self.open(binding, ciphertext).map_err(|error| match error {
             Unreadable::NoKey(why) | Unreadable::Invalid(why) => why.to_owned(),
         })
     }
 
-    fn open(&self, namespace: &str, ciphertext: &str) -> Result<Scalar, Unreadable<'_>> {
+    fn open(&self, binding: &Binding, ciphertext: &str) -> Result<Scalar, Unreadable<'_>> {
         use Unreadable::{Invalid, NoKey};
 
         let Ciphertext { file, is_literal, .. } = Ciphertext::parse(ciphertext).map_err(Invalid)?;
@@ -275,9 +296,15 @@ impl Keyring {
         })?;
 
         let plaintext = io::read_to_string(reader).map_err(|_| Invalid(DAMAGED))?;
-        let text = match plaintext.strip_prefix(&namespace_line(namespace)) {
+        let stated = Binding::of_plaintext(&plaintext);
+        // Unbound secrets are older than environments, so one that lies in an environment was copied there.
+        let stated_environment = stated.as_ref().and_then(|stated| stated.environment.as_ref());
+        let text = match plaintext.strip_prefix(&binding.line()) {
             Some(text) => text,
-            None if is_bound(&plaintext) => return Err(Invalid(OTHER_NAMESPACE)),
+            None if stated_environment != binding.environment.as_ref() => {
+                return Err(Invalid(OTHER_ENVIRONMENT));
+            }
+            None if stated.is_some() => return Err(Invalid(OTHER_NAMESPACE)),
             None if self.accepts_unbound => &plaintext,
             None => return Err(Invalid(UNBOUND)),
         };
@@ -318,6 +345,10 @@ fn parse_keys(text: &str) -> Result<Vec<Box<dyn age::Identity>>, String> {
 mod tests {
     use super::*;
 
+    fn outside(namespace: &str) -> Binding {
+        Binding::new(None, namespace)
+    }
+
     fn pair(is_post_quantum: bool) -> (Keyring, String) {
         let (file, public) = generate_key(is_post_quantum);
         (Keyring { keys: parse_keys(&file), has_file: true, accepts_unbound: false }, public)
@@ -328,13 +359,15 @@ mod tests {
         for is_post_quantum in [false, true] {
             let pairs: Vec<_> = (0..RECIPIENTS_MAX).map(|_| pair(is_post_quantum)).collect();
             let recipients = Recipients::parse(pairs.iter().map(|(_, public)| public)).unwrap();
-            let ciphertext = recipients.encrypt("shop", &Scalar::text("hunter2")).unwrap();
+            let ciphertext = recipients.encrypt(&outside("shop"), &Scalar::text("hunter2")).unwrap();
 
             for (keyring, _) in &pairs {
-                assert_eq!(keyring.decrypt("shop", &ciphertext).unwrap().text, "hunter2");
+                assert_eq!(keyring.decrypt(&outside("shop"), &ciphertext).unwrap().text, "hunter2");
             }
             let (stranger, _) = pair(is_post_quantum);
-            assert!(stranger.decrypt("shop", &ciphertext).is_err_and(|why| why.contains("other keys")));
+            assert!(
+                stranger.decrypt(&outside("shop"), &ciphertext).is_err_and(|why| why.contains("other keys"))
+            );
         }
     }
 
@@ -343,13 +376,13 @@ mod tests {
         let (keyring, public) = pair(false);
         let recipients = Recipients::parse([public]).unwrap();
         let names = ["pay", "Pay", "pa", "pay2", "pay ", "pay\n", "pay\nweb", "web"];
-        let value = Scalar::text(namespace_line("web"));
+        let value = Scalar::text(outside("web").line());
 
         for own in names {
-            let ciphertext = recipients.encrypt(own, &value).unwrap();
+            let ciphertext = recipients.encrypt(&outside(own), &value).unwrap();
             for other in names.into_iter().chain(["pay/", "config/pay/items/"]) {
                 let expected = if other == own { Ok(value.clone()) } else { Err(OTHER_NAMESPACE.to_owned()) };
-                assert!(keyring.decrypt(other, &ciphertext) == expected, "{own:?} in {other:?}");
+                assert!(keyring.decrypt(&outside(other), &ciphertext) == expected, "{own:?} in {other:?}");
             }
         }
     }
@@ -360,25 +393,48 @@ mod tests {
         let recipients = Recipients::parse([public]).unwrap();
         let unbound =
             format!("{TEXT_PREFIX}0:{}", STANDARD.encode(recipients.age_file(b"config/x").unwrap()));
-        let foreign = recipients.encrypt("pay", &Scalar::text("hunter2")).unwrap();
-        assert!(reader.decrypt("shop", &unbound).is_err_and(|why| why == UNBOUND));
+        let foreign = recipients.encrypt(&outside("pay"), &Scalar::text("hunter2")).unwrap();
+        assert!(reader.decrypt(&outside("shop"), &unbound).is_err_and(|why| why == UNBOUND));
 
         let migration = Keyring { accepts_unbound: true, ..reader };
-        assert_eq!(migration.decrypt("shop", &unbound).unwrap().text, "config/x");
-        assert!(migration.decrypt("shop", &foreign).is_err_and(|why| why == OTHER_NAMESPACE));
+        assert_eq!(migration.decrypt(&outside("shop"), &unbound).unwrap().text, "config/x");
+        assert!(migration.decrypt(&outside("shop"), &foreign).is_err_and(|why| why == OTHER_NAMESPACE));
+    }
+
+    #[test]
+    fn cf_24_a_ciphertext_decrypts_only_in_its_own_environment_even_in_a_migration() {
+        let (reader, public) = pair(false);
+        let migration = Keyring { accepts_unbound: true, ..reader };
+        let recipients = Recipients::parse([public]).unwrap();
+        let places =
+            [None, Some("prod"), Some("prod.eu"), Some("config")].map(|name| Binding::new(name, "shop"));
+        let unbound = format!("{TEXT_PREFIX}0:{}", STANDARD.encode(recipients.age_file(b"x").unwrap()));
+
+        for (own, other) in places.iter().flat_map(|own| places.iter().map(move |other| (own, other))) {
+            let value = Scalar::text(other.line());
+            let ciphertext = recipients.encrypt(own, &value).unwrap();
+            let is_own = own.environment == other.environment;
+
+            let expected = if is_own { Ok(value) } else { Err(OTHER_ENVIRONMENT.to_owned()) };
+            assert!(migration.decrypt(other, &ciphertext) == expected, "{} in {}", own.line(), other.line());
+            assert_eq!(recipients.fingerprint_in(own) == recipients.fingerprint_in(other), is_own);
+            assert_eq!(migration.decrypt(other, &unbound).is_ok(), other.environment.is_none());
+        }
     }
 
     #[test]
     fn a_cut_ciphertext_and_a_literal_with_syntax_are_damaged() {
         let (keyring, public) = pair(false);
         let recipients = Recipients::parse([public]).unwrap();
-        let ciphertext = recipients.encrypt("shop", &Scalar::text("1, \"admin\": true")).unwrap();
+        let ciphertext = recipients.encrypt(&outside("shop"), &Scalar::text("1, \"admin\": true")).unwrap();
 
         for length in 0..ciphertext.len() {
-            assert!(keyring.decrypt("shop", &ciphertext[..length]).is_err_and(|why| why == DAMAGED));
+            assert!(
+                keyring.decrypt(&outside("shop"), &ciphertext[..length]).is_err_and(|why| why == DAMAGED)
+            );
         }
         let as_literal = ciphertext.replace(TEXT_PREFIX, LITERAL_PREFIX);
-        assert!(keyring.decrypt("shop", &as_literal).is_err_and(|why| why == DAMAGED));
+        assert!(keyring.decrypt(&outside("shop"), &as_literal).is_err_and(|why| why == DAMAGED));
     }
 
     #[test]

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use super::cipher::{
-    Ciphertext, Keyring, Recipients, UNBOUND, embeds_ciphertext, is_ciphertext, may_have_ciphertext,
+    Binding, Ciphertext, Keyring, Recipients, UNBOUND, embeds_ciphertext, is_ciphertext, may_have_ciphertext,
 };
 use super::masking::{Leaf, MASK, Place, Secrets};
 use super::rewrite::rewrite;
@@ -17,7 +17,7 @@ use crate::recipes::config::formats::slots::{self, ItemText, Replacements, Scala
 use crate::recipes::config::formats::tree::Items;
 
 /// Most encrypted values in a namespace. Each costs every reader a key exchange.
-const SECRETS_MAX: usize = 500;
+pub(super) const SECRETS_MAX: usize = 500;
 
 fn refuse(why: &str, path: &str) -> Error {
     Error::new(ErrorKind::InvalidConfig, format!("{why} item={path:?}"))
@@ -35,7 +35,7 @@ pub(crate) fn has_ciphertext(items: &Items) -> bool {
 }
 
 /// Returns the encrypted values of an item; none if it cannot be parsed.
-fn encrypted_leaves(path: &str, value: &[u8]) -> Vec<Leaf> {
+pub(super) fn encrypted_leaves(path: &str, value: &[u8]) -> Vec<Leaf> {
     if !may_have_ciphertext(value) {
         return Vec::new();
     }
@@ -48,15 +48,15 @@ pub(crate) fn ciphertexts(path: &str, value: Option<&[u8]>) -> BTreeMap<Place, S
     leaves.into_iter().map(|leaf| (leaf.place, leaf.text)).collect()
 }
 
-/// Returns the secrets of each item that are not ciphertexts for `namespace` and `recipients`. Fails for one that no
+/// Returns the secrets of each item that are not ciphertexts for `binding` and `recipients`. Fails for one that no
 /// encryption would reach.
 pub(crate) fn violations(
-    namespace: &str,
+    binding: &Binding,
     items: &Items,
     secrets: &Secrets,
     recipients: &Recipients,
 ) -> Result<BTreeMap<String, Vec<Leaf>>> {
-    let fingerprint = recipients.fingerprint_in(namespace);
+    let fingerprint = recipients.fingerprint_in(binding);
     let obeys = |leaf: &Leaf| {
         if !is_ciphertext(&leaf.text) {
             return recipients.is_empty();
@@ -83,7 +83,7 @@ pub(crate) fn violations(
 
 /// The encryption of one release.
 pub(crate) struct Encryption<'a> {
-    pub namespace: &'a str,
+    pub binding: &'a Binding,
     /// The recipients after the release.
     pub recipients: &'a Recipients,
     /// Whether this release changes them.
@@ -98,7 +98,7 @@ pub(crate) struct Encryption<'a> {
 impl Encryption<'_> {
     /// Returns `items` without [`violations`].
     pub fn apply(&self, mut items: Items, secrets: &Secrets) -> Result<Items> {
-        let violations = violations(self.namespace, &items, secrets, self.recipients)?;
+        let violations = violations(self.binding, &items, secrets, self.recipients)?;
         for (path, value) in items.iter().filter(|(path, value)| self.stored.get(*path) != Some(*value)) {
             self.check_supplied(path, value).map_err(|why| refuse(&why, path))?;
         }
@@ -132,7 +132,7 @@ impl Encryption<'_> {
         }
 
         for leaf in encrypted_leaves(path, value) {
-            self.keyring.check_intact(self.namespace, &leaf.text).map_err(|why| leaf.error(&why))?;
+            self.keyring.check_intact(self.binding, &leaf.text).map_err(|why| leaf.error(&why))?;
         }
         Ok(())
     }
@@ -158,44 +158,45 @@ impl Encryption<'_> {
         {
             self.keyring.check()?;
             let fingerprint = Ciphertext::parse(stored).ok().map(|parsed| parsed.fingerprint.to_owned());
-            let is_current = fingerprint == self.recipients.fingerprint_in(self.namespace);
-            if is_current && self.keyring.decrypt(self.namespace, stored).is_ok_and(|old| old == value) {
+            let is_current = fingerprint == self.recipients.fingerprint_in(self.binding);
+            if is_current && self.keyring.decrypt(self.binding, stored).is_ok_and(|old| old == value) {
                 return Ok(Scalar::text(stored));
             }
         }
-        self.recipients.encrypt(self.namespace, &value).map(Scalar::text)
+        self.recipients.encrypt(self.binding, &value).map(Scalar::text)
     }
 
     /// Decrypts a ciphertext for other recipients, unless that would expose it without the publisher's request.
     fn decrypt(&self, ciphertext: &str, stored: Option<&String>) -> Result<Scalar, String> {
         // Earlier builds left the namespace out of the fingerprint, too.
-        if Some(Ciphertext::parse(ciphertext)?.fingerprint) == self.recipients.fingerprint().as_deref() {
+        let is_unbound =
+            Some(Ciphertext::parse(ciphertext)?.fingerprint) == self.recipients.fingerprint().as_deref();
+        if is_unbound && self.binding.environment.is_none() {
             if !self.keyring.accepts_unbound {
                 return Err(format!("{UNBOUND}; to roll back to such a secret, pass --release and the key"));
             }
             let advice = "cannot bind a secret of an earlier build to its namespace";
-            return self
-                .keyring
-                .decrypt(self.namespace, ciphertext)
-                .map_err(|why| format!("{advice}: {why}"));
+            return self.keyring.decrypt(self.binding, ciphertext).map_err(|why| format!("{advice}: {why}"));
         }
         if !self.sets_recipients && self.recipients.is_empty() {
             return Err("secret is encrypted, but the namespace has no recipients; set them first".to_owned());
         }
         // Only a plain put can have stored it, and an unrelated publication must not pass it on to other keys.
         if !self.sets_recipients && stored.is_some_and(|stored| stored == ciphertext) {
-            return Err("stored secret is encrypted for another namespace or other recipients; check the \
-                        recipients, and publish the secret again"
-                .to_owned());
+            return Err(
+                "stored secret is encrypted for another namespace or other recipients, or in another \
+                 environment; check the recipients, and publish the secret again"
+                    .to_owned(),
+            );
         }
 
         let advice = if self.sets_recipients {
             "recipients of a secret change, which needs a key"
         } else {
-            "ciphertext is for another namespace, or is for other recipients and needs a key; replace it with \
-             `config copy-secret` or `config encrypt`"
+            "ciphertext is for another namespace or environment, or is for other recipients and needs a key; \
+             replace it with `config copy-secret` or `config encrypt`"
         };
-        self.keyring.decrypt(self.namespace, ciphertext).map_err(|why| format!("{advice}: {why}"))
+        self.keyring.decrypt(self.binding, ciphertext).map_err(|why| format!("{advice}: {why}"))
     }
 }
 
@@ -296,7 +297,7 @@ pub(crate) fn masked(
 }
 
 /// Replaces each ciphertext in the items of a namespace by its value.
-pub(crate) fn decrypt(namespace: &str, mut items: Items, keyring: &Keyring) -> Result<Items> {
+pub(crate) fn decrypt(binding: &Binding, mut items: Items, keyring: &Keyring) -> Result<Items> {
     let mut count = 0;
     for (path, value) in items.iter_mut().filter(|(_, value)| may_have_ciphertext(value)) {
         // The parser reports an invalid item afterwards.
@@ -308,7 +309,7 @@ pub(crate) fn decrypt(namespace: &str, mut items: Items, keyring: &Keyring) -> R
         {
             count += 1;
             check_count(count).map_err(refuse)?;
-            let secret = keyring.decrypt(namespace, &slot.value.text).map_err(refuse)?;
+            let secret = keyring.decrypt(binding, &slot.value.text).map_err(refuse)?;
             replacements.insert(index, secret);
         }
         if !replacements.is_empty() {
@@ -334,11 +335,11 @@ pub fn check_round_trip(
     let recipients = &Recipients::parse([recipient])?;
     let keyring = &Keyring::load(Some(&key_file.to_owned()));
 
-    let namespace = "shop";
+    let binding = &Binding::new(None, "shop");
     let supplied = Items::from([(path.to_owned(), Bytes::copy_from_slice(value))]);
-    let clear = decrypt(namespace, supplied, keyring)?;
+    let clear = decrypt(binding, supplied, keyring)?;
     let encryption = Encryption {
-        namespace,
+        binding,
         recipients,
         sets_recipients: false,
         keyring,
@@ -346,9 +347,9 @@ pub fn check_round_trip(
         stored: &Items::new(),
     };
     let encrypted = encryption.apply(clear.clone(), &secrets)?;
-    assert!(violations(namespace, &encrypted, &secrets, recipients)?.is_empty(), "a secret is in the clear");
+    assert!(violations(binding, &encrypted, &secrets, recipients)?.is_empty(), "a secret is in the clear");
 
-    let decrypted = decrypt(namespace, encrypted.clone(), keyring).expect("the key is that of the recipient");
+    let decrypted = decrypt(binding, encrypted.clone(), keyring).expect("the key is that of the recipient");
     assert!(slots::means_the_same(path, &clear[path], &decrypted[path]), "the meaning has changed");
     Ok(encrypted[path].clone())
 }

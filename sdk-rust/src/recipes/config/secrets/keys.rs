@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use super::cipher::{Keyring, Recipients};
+use super::cipher::{Binding, Keyring, Recipients};
 use super::encryption;
 use crate::client::Client;
 use crate::environment;
@@ -71,7 +71,7 @@ impl KeyOptions {
         if self.is_ciphertext_only || !encryption::has_ciphertext(&items) {
             return Ok(items);
         }
-        let namespace = namespace.to_owned();
-        self.with_keyring(client, move |keyring| encryption::decrypt(&namespace, items, keyring)).await
+        let binding = Binding::new(client.environment(), namespace);
+        self.with_keyring(client, move |keyring| encryption::decrypt(&binding, items, keyring)).await
     }
 }

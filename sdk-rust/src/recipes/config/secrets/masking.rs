@@ -12,6 +12,7 @@ use super::encryption;
 use super::schema::{self, Walk};
 use super::spellings::Spellings;
 use crate::error::{Error, ErrorKind, Result};
+use crate::recipes::config::formats::edit::Position;
 use crate::recipes::config::formats::item::{self, Reading};
 use crate::recipes::config::formats::paths::Found;
 use crate::recipes::config::formats::tree::Changes;
@@ -76,7 +77,19 @@ impl Leaf {
 
     /// Returns whether its name has an index, in any spelling.
     pub fn is_in_list(&self) -> bool {
-        self.place.pointer.split(['/', '.', '[', ']', '_']).any(|level| level.parse::<usize>().is_ok())
+        self.list().is_some()
+    }
+
+    /// Returns the start of its pointer before the first index; `None` outside of a list.
+    pub fn list(&self) -> Option<&str> {
+        let mut start = 0;
+        for level in self.place.pointer.split(['/', '.', '[', ']', '_']) {
+            if level.parse::<usize>().is_ok() {
+                return Some(&self.place.pointer[..start]);
+            }
+            start += level.len() + 1;
+        }
+        None
     }
 
     /// Returns whether it is a placeholder for a secret. Quotes count too, because some formats keep them in the value.
@@ -137,6 +150,12 @@ impl Placed {
     /// Returns all single values of an item; none if it cannot be parsed.
     pub fn all_leaves(path: &str, bytes: &[u8]) -> Vec<Leaf> {
         Self::new(path, bytes).map(|item| item.leaves(&[String::new()].into())).unwrap_or_default()
+    }
+
+    /// Returns a place in the form that edits of this item take.
+    pub fn position(&self, place: &Place) -> Option<Position> {
+        let pointer = place.pointer.strip_prefix(&self.pointer)?.to_owned();
+        Some(Position { document: place.document, pointer })
     }
 
     pub fn at(&self, place: &Place) -> Option<&Value> {

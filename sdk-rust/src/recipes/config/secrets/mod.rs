@@ -5,6 +5,7 @@ pub(super) mod encryption;
 pub(super) mod keys;
 pub(super) mod masking;
 pub(super) mod misplaced;
+pub(super) mod promotion;
 mod rewrite;
 pub(super) mod schema;
 mod spellings;

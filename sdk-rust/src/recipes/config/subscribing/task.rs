@@ -132,7 +132,9 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigTask<T> {
         old: Option<&Loaded<T>>,
     ) -> Result<Loaded<T>, Reason> {
         let locate = |error: Error, namespace: &str| {
-            let text = format!("{} namespace={namespace:?} revision={revision}", error.message());
+            let environment = self.client.environment_field();
+            let text =
+                format!("{} namespace={namespace:?}{environment} revision={revision}", error.message());
             Error::new(error.kind(), text)
         };
         self.warn_of_empty_namespaces(&layers, old);
@@ -169,9 +171,9 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigTask<T> {
 
             let text = "configuration namespace has no items, check its name";
             if namespace == self.namespace() {
-                tracing::warn!(namespace, "{text}");
+                tracing::warn!(namespace, environment = self.client.environment(), "{text}");
             } else {
-                (self.notice)(&format!("{text} namespace={namespace:?}"));
+                (self.notice)(&format!("{text} namespace={namespace:?}{}", self.client.environment_field()));
             }
         }
     }
