@@ -5,6 +5,7 @@ import (
 	"crypto/tls"
 	"log/slog"
 	"net"
+	"sync"
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -26,11 +27,14 @@ func init() {
 type Client struct {
 	store  *store.Store
 	spares spares
+	// environments holds the *Client of each environment on these connections, by its name.
+	environments *sync.Map
 }
 
 // Connect creates a client, logs in, and waits until a member responds. The context covers only this call.
 //
-// Endpoints, credentials and TLS come from the FOLKMOOT_ variables, unless an option of the same group replaces them.
+// Endpoints, credentials, TLS and the environment come from the FOLKMOOT_ variables, unless an option of the same group
+// replaces them.
 func Connect(ctx context.Context, options ...Option) (*Client, error) {
 	if ctx == nil {
 		return nil, store.ErrNoContext
@@ -56,10 +60,38 @@ func Connect(ctx context.Context, options ...Option) (*Client, error) {
 			return nil, err
 		}
 	}
-	return &Client{store: opened}, nil
+	client := &Client{store: opened, environments: new(sync.Map)}
+	client.environments.Store(opened.Environment(), client)
+	return client, nil
 }
 
-// KV returns etcd's key-value interface, within the client's namespace. Its errors have the type [Error].
+// Environment returns the environment that the client works in, or "" if it has none. See [WithEnvironment].
+func (c *Client) Environment() string {
+	if store.Of(c) == nil {
+		return ""
+	}
+	return c.store.Environment()
+}
+
+// InEnvironment returns a client with the same key prefix that works in another environment, or for "" in none. An
+// invalid name fails with [ErrInvalidArgument].
+//
+// Both clients share their connections, so [Client.Close] on either closes both.
+func (c *Client) InEnvironment(name string) (*Client, error) {
+	if store.Of(c) == nil {
+		return nil, store.ErrNoClient
+	}
+	other, err := c.store.InEnvironment(name)
+	if err != nil {
+		return nil, err
+	}
+	// A client that has taken a lock stays until the close, so a call for each request must not create one each time.
+	client, _ := c.environments.LoadOrStore(name, &Client{store: other, environments: c.environments})
+	return client.(*Client), nil
+}
+
+// KV returns etcd's key-value interface, within the client's environment and namespace. Its errors have the type
+// [Error].
 //
 // A read is retried until the request timeout. A write is retried only if it was certainly not applied, and otherwise
 // fails with [ErrAmbiguous] or [ErrDeadlineExceeded]. A response may have half of FOLKMOOT_MAX_VIEW_BYTES, by default
@@ -171,6 +203,14 @@ func WithEtcdClient(client *clientv3.Client) Option {
 // command line and of PORT.
 func WithInstanceID(id string) Option {
 	return func(s *clientSettings) { s.InstanceID = store.InstanceID{Text: id, IsChosen: true} }
+}
+
+// WithEnvironment sets the environment, such as "prod", in place of FOLKMOOT_ENVIRONMENT. Its keys, services,
+// configurations, jobs, elections and locks are separate from those of all others. The empty name selects none.
+//
+// A name has up to 63 lowercase letters, digits, '-', '_' and '.', and begins with a letter or digit.
+func WithEnvironment(name string) Option {
+	return func(s *clientSettings) { s.Environment = &name }
 }
 
 // WithNamespace adds a prefix to all keys of the client, including those of recipes.

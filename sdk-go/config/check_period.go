@@ -65,7 +65,7 @@ func (d *delivery[T]) endCallback(ctx context.Context, err error) {
 		d.accept()
 	default:
 		reason := &applicationError{step: "configuration rejected by the change callback", cause: err}
-		d.fail(ctx, d.delivered.fault(store.Rejected, d.name, reason))
+		d.fail(ctx, d.fault(d.delivered.content, store.Rejected, d.name, reason))
 	}
 }
 

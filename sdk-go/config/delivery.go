@@ -175,7 +175,7 @@ func (d *delivery[T]) loadTarget(ctx context.Context, isOneRelease bool) (*candi
 	target, err := d.load(ctx, d.newest.content, Live, lastGood)
 	if err == nil && isOneRelease {
 		if err := checkRenames(lastGood.parsed, target.parsed); err != nil {
-			return nil, d.newest.fault(store.Rejected, d.name, err)
+			return nil, d.fault(d.newest.content, store.Rejected, d.name, err)
 		}
 	}
 	return target, err

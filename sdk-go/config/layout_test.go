@@ -60,21 +60,26 @@ func TestCF8_PositionsEqualThoseOfRust(t *testing.T) {
 
 func TestCF24_TheCiphertextsOfRustDecryptUnlessTheyAreCutOrInAnotherNamespace(t *testing.T) {
 	type vector struct {
-		Key, Ciphertext, Text string
-		IsLiteral             bool `json:"is_literal"`
+		Key, Ciphertext, Text, Environment string
+		IsLiteral                          bool `json:"is_literal"`
 	}
 	for _, v := range vectors.Load[vector](t, "../testdata/secrets.json") {
 		keys, err := parseKeys(v.Key)
 		must(t, err)
-		secret, err := decrypt("shop", v.Ciphertext, keys)
+		secret, err := decrypt(binding{v.Environment, "shop"}, v.Ciphertext, keys)
 		must(t, err)
 		equal(t, secret, items.Scalar{Text: v.Text, IsLiteral: v.IsLiteral})
 
-		_, err = decrypt("shop", v.Ciphertext[:len(v.Ciphertext)-4], keys)
+		_, err = decrypt(binding{v.Environment, "shop"}, v.Ciphertext[:len(v.Ciphertext)-4], keys)
 		equal(t, err, errDamagedSecret)
 		for _, other := range []string{"sho", "shop2", "Shop", "shop/"} {
-			_, err = decrypt(other, v.Ciphertext, keys)
+			_, err = decrypt(binding{v.Environment, other}, v.Ciphertext, keys)
 			equal(t, err, errOtherNamespace)
+		}
+		for _, other := range []string{"", "prod", "pro", "prod.eu"} {
+			if _, err = decrypt(binding{other, "shop"}, v.Ciphertext, keys); other != v.Environment {
+				equal(t, err, errOtherEnvironment)
+			}
 		}
 		_, err = readKeys(v.Key)
 		lacks(t, err.Error(), "AGE-SECRET")
@@ -106,7 +111,7 @@ func FuzzRecordsFromTheStore(f *testing.F) {
 	f.Fuzz(func(t *testing.T, record []byte) {
 		decodeChanges(record)
 		store.NumberField(record, 1)
-		if _, err := decrypt("shop", string(record), nil); err == nil {
+		if _, err := decrypt(binding{"", "shop"}, string(record), nil); err == nil {
 			t.Fatal("decrypted without a key")
 		}
 

@@ -88,9 +88,9 @@ func (l *loader[T]) load(ctx context.Context, stored content, source Source, old
 
 	var decrypted []items.Layer
 	for _, namespace := range l.namespaces {
-		values, err := decryptItems(namespace, stored.layers[namespace], l.keyFile)
+		values, err := decryptItems(binding{l.store.Environment(), namespace}, stored.layers[namespace], l.keyFile)
 		if err != nil {
-			return nil, stored.fault(store.InvalidConfig, namespace, err)
+			return nil, l.fault(stored, store.InvalidConfig, namespace, err)
 		}
 		for path, value := range values {
 			wasDecrypted := string(value) != stored.layers[namespace][path]
@@ -104,13 +104,13 @@ func (l *loader[T]) load(ctx context.Context, stored content, source Source, old
 		if located, isLocated := errors.AsType[*items.Error](err); isLocated {
 			namespace = located.Namespace
 		}
-		return nil, stored.fault(store.InvalidConfig, namespace, err)
+		return nil, l.fault(stored, store.InvalidConfig, namespace, err)
 	}
 
 	redaction.Remember(namedSecrets(tree)...)
 	value, unused, err := convert(l.base, tree, alternative)
 	if err != nil {
-		return nil, stored.fault(store.InvalidConfig, l.name, err)
+		return nil, l.fault(stored, store.InvalidConfig, l.name, err)
 	}
 	if len(unused) > 0 {
 		l.warn("the model has no field for these items; to put a file at the root, name it _ as in _.yaml",
@@ -119,7 +119,7 @@ func (l *loader[T]) load(ctx context.Context, stored content, source Source, old
 
 	if err := l.runValidator(ctx, old.value, value); err != nil {
 		cause := &applicationError{step: "configuration rejected by the validator", cause: err}
-		return nil, stored.fault(store.Rejected, l.name, cause)
+		return nil, l.fault(stored, store.Rejected, l.name, cause)
 	}
 	return &candidate[T]{&parsed[T]{value, tree, source, unused, "the newest release"}, stored}, nil
 }
@@ -164,7 +164,11 @@ func (s *settings) warnOfEmptyNamespaces(now, before layers) {
 		earlier, isKnown := before[namespace]
 		wasEmpty := isKnown && len(earlier) == 0
 		if len(stored) == 0 && !wasEmpty {
-			s.store.Logger().Warn("configuration namespace has no items, check its name", "namespace", namespace)
+			attributes := []any{"namespace", namespace}
+			if environment := s.store.Environment(); environment != "" {
+				attributes = append(attributes, "environment", environment)
+			}
+			s.store.Logger().Warn("configuration namespace has no items, check its name", attributes...)
 		}
 	}
 }

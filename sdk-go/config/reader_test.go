@@ -186,6 +186,46 @@ func TestCF24_ASecretWaitsForItsKeyAndIsInNoCacheOrReport(t *testing.T) {
 	failsWith(t, err, folkmoot.ErrInvalidConfig, secret)
 }
 
+func TestC22_AnEnvironmentHasItsOwnValuesSecretsAndCache(t *testing.T) {
+	w := newWorld(t)
+	dir := t.TempDir()
+	schema, key := filepath.Join(dir, "schema"), filepath.Join(dir, "key")
+	must(t, os.WriteFile(schema, []byte(`{"properties": {"password": {"writeOnly": true}}}`), 0o600))
+	recipient := w.run("config keygen", key)
+	timeout := WithInitialTimeout(time.Minute)
+	watch := func(client *folkmoot.Client, environment string) (*Reader[shop], error) {
+		client, err := client.InEnvironment(environment)
+		must(t, err)
+		return Watch[shop](t.Context(), client, "shop", WithCacheDir(dir), WithAgeKeyFile(key), WithPassive(), timeout)
+	}
+	expectOwnValues := func(client *folkmoot.Client) {
+		for _, environment := range []string{"", "prod"} {
+			reader, err := watch(client, environment)
+			must(t, err)
+			equal(t, reader.Current().Password, "of "+environment)
+			reader.Close()
+		}
+	}
+	for _, environment := range []string{"", "prod"} {
+		w.run("config set shop password", "of "+environment, "--schema", schema, "--recipients", recipient,
+			"--environment="+environment)
+	}
+	expectOwnValues(w.client)
+
+	_, err := watch(w.client, "prdo")
+	must(t, err)
+	contains(t, w.logged(), `check its name" namespace=shop environment=prdo`)
+
+	const item = "config/shop/items/password"
+	w.run("put .folkmoot/environments/staging/"+item, w.run("get --print-value-only", item))
+	_, err = watch(w.client, "staging")
+	failsWith(t, err, folkmoot.ErrInvalidConfig, "not encrypted for this environment")
+
+	w.member.Stop()
+	timeout = WithInitialTimeout(time.Millisecond)
+	expectOwnValues(w.connect(folkmoot.WithLazyConnect()))
+}
+
 func TestCF24_AnErrorStaysInTheProcessOnceTheConfigurationHasHadASecret(t *testing.T) {
 	w := newWorld(t)
 	schema := filepath.Join(t.TempDir(), "schema")

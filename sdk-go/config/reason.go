@@ -60,9 +60,9 @@ func namedSecrets(tree any) (secrets []string) {
 	return secrets
 }
 
-// fault adds the namespace and the revision to the cause of a rejection.
-func (c content) fault(code store.Code, namespace string, cause error) error {
-	err := store.Errorf(code, "%s namespace=%q revision=%d", cause, namespace, c.revision)
+// fault adds the namespace, the environment and the revision to the cause of a rejection.
+func (s *settings) fault(c content, code store.Code, namespace string, cause error) error {
+	err := store.Errorf(code, "%s namespace=%q%s revision=%d", cause, namespace, s.store.EnvironmentField(), c.revision)
 	err.Cause = cause
 	return err
 }

@@ -15,13 +15,14 @@ import (
 
 	"filippo.io/age"
 
+	"github.com/folkmoot/folkmoot/sdk-go/internal/environments"
 	"github.com/folkmoot/folkmoot/sdk-go/internal/items"
 	"github.com/folkmoot/folkmoot/sdk-go/internal/redaction"
 	"github.com/folkmoot/folkmoot/sdk-go/internal/textfile"
 )
 
 // A ciphertext is a prefix, the fingerprint of its recipients, a colon, and an age file in Base64 (CF-24). The file
-// holds the line config/NAMESPACE/, and then the value.
+// holds the line config/NAMESPACE/, after the prefix of the environment if there is one, and then the value.
 const (
 	ciphertextMark = "folkmoot-age"
 	literalPrefix  = "folkmoot-age-literal:"
@@ -40,10 +41,32 @@ var (
 	errDamagedSecret  = errors.New("ciphertext of a secret is damaged, publish the secret again")
 	errOtherNamespace = errors.New(
 		"secret was encrypted for another namespace, read that one by its name, or use `config copy-secret`")
+	errOtherEnvironment = errors.New(
+		"secret was not encrypted for this environment, use `config copy-secret --from-environment`")
 	errUnbound = errors.New("secret is from an earlier build, and not yet bound to its namespace; " +
 		"run `folkmoot config recipients set` with the current recipients and the key")
-	namespaceLine = regexp.MustCompile("^config/[^/]*/\n")
+	// bindingLine captures the environment and the namespace.
+	bindingLine = regexp.MustCompile(
+		"^(?:" + regexp.QuoteMeta(environments.Prefix) + "(" + environments.NamePattern + ")/)?config/([^/]*)/\n")
 )
+
+// binding is the only place where a ciphertext is valid: a namespace, in one environment or for "" in none.
+type binding struct{ environment, namespace string }
+
+// valueOf returns the value in a plaintext, if that was made for this place.
+func (b binding) valueOf(plaintext string) (string, error) {
+	line := bindingLine.FindStringSubmatch(plaintext)
+	switch {
+	case line == nil && b.environment == "":
+		return "", errUnbound
+	// Unbound secrets are older than environments, so one that lies in an environment was copied there.
+	case line == nil || line[1] != b.environment:
+		return "", errOtherEnvironment
+	case line[2] != b.namespace:
+		return "", errOtherNamespace
+	}
+	return plaintext[len(line[0]):], nil
+}
 
 func (l layers) mayHaveCiphertext() bool {
 	for _, stored := range l {
@@ -57,7 +80,7 @@ func (l layers) mayHaveCiphertext() bool {
 }
 
 // decryptItems returns the items of one namespace in the clear. It reads the key file only if there is a secret.
-func decryptItems(namespace string, stored itemSet, keyFile string) (map[string][]byte, error) {
+func decryptItems(place binding, stored itemSet, keyFile string) (map[string][]byte, error) {
 	loadKeys := sync.OnceValues(func() ([]age.Identity, error) { return readKeys(keyFile) })
 	count := 0
 	decryptNext := func(ciphertext string) (items.Scalar, error) {
@@ -69,7 +92,7 @@ func decryptItems(namespace string, stored itemSet, keyFile string) (map[string]
 		if err != nil {
 			return items.Scalar{}, err
 		}
-		return decrypt(namespace, ciphertext, keys)
+		return decrypt(place, ciphertext, keys)
 	}
 
 	decrypted := make(map[string][]byte, len(stored))
@@ -83,7 +106,7 @@ func decryptItems(namespace string, stored itemSet, keyFile string) (map[string]
 	return decrypted, nil
 }
 
-func decrypt(namespace, ciphertext string, keys []age.Identity) (items.Scalar, error) {
+func decrypt(place binding, ciphertext string, keys []age.Identity) (items.Scalar, error) {
 	// A .txt item keeps the line break that a shell has added.
 	_, rest, _ := strings.Cut(strings.TrimSpace(ciphertext), ":")
 	_, encoded, _ := strings.Cut(rest, ":")
@@ -105,12 +128,9 @@ func decrypt(namespace, ciphertext string, keys []age.Identity) (items.Scalar, e
 		return items.Scalar{}, errDamagedSecret
 	}
 
-	value, isOwn := strings.CutPrefix(string(text), keyOf(namespace, "")+"\n")
-	if !isOwn && !namespaceLine.Match(text) {
-		return items.Scalar{}, errUnbound
-	}
-	if !isOwn {
-		return items.Scalar{}, errOtherNamespace
+	value, err := place.valueOf(string(text))
+	if err != nil {
+		return items.Scalar{}, err
 	}
 	redaction.Remember(value)
 	return items.Scalar{Text: value, IsLiteral: strings.HasPrefix(ciphertext, literalPrefix)}, nil

@@ -24,6 +24,8 @@ import (
 	"strings"
 	"sync"
 	"testing"
+
+	"github.com/folkmoot/folkmoot/sdk-go/internal/environments"
 )
 
 // supervisor runs the member. As a separate process, it also cleans up after a test that panics or is killed.
@@ -91,13 +93,24 @@ func (s *Store) Resume() {
 	s.request("resume")
 }
 
-// LoseSessionOf revokes the lease of the session that holds name: a lock, an election, a job, or a key.
+// LoseSessionOf revokes the lease of the session that holds name: a lock, an election, a job, or a key. It looks in
+// the environment that FOLKMOOT_ENVIRONMENT names at the time of the call.
 func (s *Store) LoseSessionOf(name string) {
 	s.test.Helper()
+	s.LoseSessionIn(os.Getenv(environments.Variable), name)
+}
+
+// LoseSessionIn is like [Store.LoseSessionOf] in this environment, or for "" in none.
+func (s *Store) LoseSessionIn(environment, name string) {
+	s.test.Helper()
+	prefix, err := environments.PrefixOf(environment)
+	if err != nil {
+		s.test.Fatalf("folkmoottest: %v", err)
+	}
 	if strings.ContainsAny(name, "\n\x00") {
 		s.test.Fatalf("folkmoottest: name must not contain a line break or a zero byte name=%q", name)
 	}
-	s.request("lose " + name)
+	s.request("lose " + prefix + name)
 }
 
 func (s *Store) startSupervisor() error {
@@ -107,6 +120,8 @@ func (s *Store) startSupervisor() error {
 
 	binary := cmp.Or(os.Getenv("FOLKMOOT_BINARY"), "folkmoot")
 	process := exec.Command("/bin/sh", "-c", supervisor, "member.sh", binary)
+	// Each request has its whole key, because a test may set the variable after the store has started.
+	process.Env = append(os.Environ(), environments.Variable+"=")
 	process.Stderr = os.Stderr
 	requests, err := process.StdinPipe()
 	if err != nil {

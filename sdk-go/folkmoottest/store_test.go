@@ -68,6 +68,13 @@ func TestKeysSurviveAStopAndAPause(t *testing.T) {
 }
 
 func TestALostSessionEndsItsLock(t *testing.T) {
+	for _, environment := range []string{"", "prod"} {
+		t.Setenv("FOLKMOOT_ENVIRONMENT", environment)
+		loseLock(t)
+	}
+}
+
+func loseLock(t *testing.T) {
 	store := folkmoottest.New(t)
 	guard, err := connect(t, store).Lock(t.Context(), "import")
 	check(t, err)

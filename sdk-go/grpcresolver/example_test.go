@@ -23,7 +23,7 @@ func Example() {
 	defer client.Close()
 
 	conn, err := grpc.NewClient("folkmoot:///greeter",
-		grpc.WithResolvers(grpcresolver.New(registry.New(client, "prod"))),
+		grpc.WithResolvers(grpcresolver.New(registry.Default(client))),
 		grpc.WithTransportCredentials(insecure.NewCredentials()))
 	if err != nil {
 		log.Fatal(err)

@@ -19,7 +19,7 @@ func Example() {
 	}
 	defer client.Close()
 
-	greeters, err := registry.New(client, "prod").Balancer(ctx, "greeter", registry.P2C)
+	greeters, err := registry.Default(client).Balancer(ctx, "greeter", registry.P2C)
 	if err != nil {
 		log.Fatal(err)
 	}

@@ -183,7 +183,8 @@ func (b *Balancer) noInstances() error {
 	if b.portName != "" {
 		wanted += fmt.Sprintf(" port=%q", b.portName)
 	}
-	return store.Errorf(store.NoInstances, "no instance available %s last_seen_revision=%d", wanted, b.revision)
+	return store.Errorf(store.NoInstances, "no instance available %s%s last_seen_revision=%d",
+		wanted, b.store.EnvironmentField(), b.revision)
 }
 
 // Service returns the name of the service.

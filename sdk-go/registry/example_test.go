@@ -23,7 +23,7 @@ func ExampleRegistry_Register() {
 	// Close also deregisters the instance.
 	defer client.Close()
 
-	registration, err := registry.New(client, "prod").Register(ctx, "greeter", "10.0.0.7:8080")
+	registration, err := registry.Default(client).Register(ctx, "greeter", "10.0.0.7:8080")
 	if err != nil {
 		log.Fatal(err)
 	}
@@ -43,7 +43,7 @@ func ExampleRegistry_Subscribe() {
 	}
 	defer client.Close()
 
-	subscription, err := registry.New(client, "prod").Subscribe(ctx, "greeter")
+	subscription, err := registry.Default(client).Subscribe(ctx, "greeter")
 	if err != nil {
 		log.Fatal(err)
 	}

@@ -34,6 +34,9 @@ type Registry struct {
 	portName         string
 }
 
+// Default returns the registry of the client's environment, which has the namespace "default". It sends no request.
+func Default(client *folkmoot.Client) Registry { return New(client, "default") }
+
 // New returns the registry of a namespace, whose name must not be empty or contain a slash. It sends no request.
 //
 // The read-only namespaces "go-zero:", "kratos-grpc:" and "kratos-http:" contain the instances that those frameworks

@@ -72,7 +72,7 @@ func serve(ctx context.Context, addr string) error {
 	defer server.Close()
 	go func() { fail(server.Serve(listener)) }()
 
-	registration, err := registry.New(client, "default").Register(ctx, "greeter", listener.Addr().String())
+	registration, err := registry.Default(client).Register(ctx, "greeter", listener.Addr().String())
 	if err != nil {
 		return err
 	}

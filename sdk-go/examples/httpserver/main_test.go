@@ -72,7 +72,7 @@ func TestExampleResignsDrainsFinishesRequestsAndThenDeregisters(t *testing.T) {
 	served := make(chan error, 1)
 	go func() { served <- serve(running, "127.0.0.1:0") }()
 	await(t, "the leader and the job", func() bool { return exists("greeter/leader/") && exists("greeter/last-report") })
-	instances := must(registry.New(client, "default").Subscribe(ctx, "greeter"))
+	instances := must(registry.Default(client).Subscribe(ctx, "greeter"))
 	addr := must(instances.Next(ctx)).Added[0].Addr()
 	finishRequest := openRequest(addr)
 

@@ -58,7 +58,7 @@ func hello(ctx context.Context, c *call) (any, error) {
 }
 
 func connectOptions(a args) []folkmoot.Option {
-	options := []folkmoot.Option{folkmoot.WithEndpoints(a.texts("endpoints")...)}
+	options := []folkmoot.Option{folkmoot.WithEndpoints(a.texts("endpoints")...), folkmoot.WithEnvironment(a.text("environment"))}
 	// Most scenarios inject faults, whose log lines would bury the results.
 	if os.Getenv("FOLKMOOT_ACTOR_LOG") == "" {
 		options = append(options, folkmoot.WithLogger(slog.New(slog.DiscardHandler)))

@@ -120,7 +120,7 @@ func TestNoMethodPanicsOnANilOrZeroReceiver(t *testing.T) {
 			callMethods(ctx, t, reflect.ValueOf(value))
 			callMethods(ctx, t, reflect.Zero(reflect.TypeOf(value)))
 		}
-		for _, function := range []any{registry.New, registry.ContextWithHashKey, httptransport.New, config.Watch[int]} {
+		for _, function := range []any{registry.New, registry.Default, registry.ContextWithHashKey, httptransport.New, config.Watch[int]} {
 			callWithZeros(ctx, t, reflect.TypeOf(function).String(), reflect.ValueOf(function))
 		}
 	}

@@ -50,10 +50,12 @@ type Options struct {
 	// PasswordRotates is set if a refused password may be replaced soon (C-12).
 	PasswordRotates bool
 	// TLS is called for each new connection.
-	TLS            func() (*tls.Config, error)
-	Dial           func(ctx context.Context, address string) (net.Conn, error)
-	Etcd           *clientv3.Client
-	Namespace      string
+	TLS       func() (*tls.Config, error)
+	Dial      func(ctx context.Context, address string) (net.Conn, error)
+	Etcd      *clientv3.Client
+	Namespace string
+	// Environment is nil for the default.
+	Environment    *string
 	InstanceID     InstanceID
 	RequestTimeout time.Duration
 	IsLazy         bool
@@ -83,6 +85,10 @@ func (o *Options) complete() error {
 	}
 
 	if err := o.InstanceID.complete(hostName(), os.Args); err != nil {
+		return err
+	}
+
+	if err := o.completeEnvironment(); err != nil {
 		return err
 	}
 

@@ -30,11 +30,19 @@ const (
 // Of returns the store of a *folkmoot.Client, or nil for a nil or zero one. The root package sets it.
 var Of func(client any) *Store
 
-// Store is the connection of one client. It is safe for concurrent use.
+// Store is the connection of one client, as seen from one environment. It is safe for concurrent use.
 type Store struct {
 	// KV applies the namespace, retries as in C-3, and returns an [Error].
 	clientv3.KV
+	*connections
 
+	environment string
+	// namespace begins with the prefix of the environment.
+	namespace string
+}
+
+// connections is what the stores of all environments of a client share. It has no keys, except as the store has them.
+type connections struct {
 	options Options
 	ctx     context.Context
 	cancel  context.CancelCauseFunc
@@ -76,9 +84,17 @@ func New(options Options) (*Store, error) {
 		return nil, Invalid("meter provider rejects the metrics: %v", err)
 	}
 
-	s := &Store{options: options, cleanupEnded: make(chan struct{}, 1), closeHooks: map[*func(context.Context)]struct{}{}}
+	shared := &connections{options: options, cleanupEnded: make(chan struct{}, 1), closeHooks: map[*func(context.Context)]struct{}{}}
+	s, err := shared.InEnvironment(*options.Environment)
+	if err != nil {
+		return nil, err
+	}
+	// A mistyped name looks like an empty environment.
+	if s.environment != "" {
+		s.Logger().Info("client works in an environment", "environment", s.environment)
+	}
+
 	s.ctx, s.cancel = context.WithCancelCause(context.Background())
-	s.KV = clientv3.NewKVFromKVClient(kvClient{s}, nil)
 	s.secret = rand.Text()
 	s.outages.logger = options.Logger
 	s.abandoned.flushing = make(chan struct{}, 1)
@@ -106,8 +122,8 @@ func (s *Store) Verify(ctx context.Context) error {
 // Logger returns the logger of the client.
 func (s *Store) Logger() *slog.Logger { return s.options.Logger }
 
-// Namespace returns the prefix of all keys.
-func (s *Store) Namespace() string { return s.options.Namespace }
+// Namespace returns the prefix of all keys: that of the environment, and then the client's own.
+func (s *Store) Namespace() string { return s.namespace }
 
 // User returns the user of the credentials, or "". For an API token, that is not the name under which it logs in.
 func (s *Store) User() string {

@@ -37,6 +37,8 @@ type delivery struct {
 
 // Watch delivers the changes of a range, without a gap or duplicate. One goroutine at a time may read it.
 type Watch struct {
+	// store has the namespace. That of the watch's group may lie in another environment.
+	store *Store
 	// keys includes the namespace.
 	keys     Keys
 	options  WatchOptions

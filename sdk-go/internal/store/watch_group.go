@@ -90,7 +90,7 @@ type servedWatch struct {
 
 // startWatch starts a watch whose first revision belongs to epoch.
 func (s *Store) startWatch(epoch context.Context, keys Keys, options WatchOptions, ready chan struct{}) *Watch {
-	watch := &Watch{keys: s.stored(keys), options: options, bytesMax: s.ViewBytesMax(), ready: ready}
+	watch := &Watch{store: s, keys: s.stored(keys), options: options, bytesMax: s.ViewBytesMax(), ready: ready}
 	s.hub.mu.Lock()
 	defer s.hub.mu.Unlock()
 
@@ -444,11 +444,11 @@ func (g *watchGroup) onConfirmed(watch *servedWatch, revision int64) {
 	// Either this member lags, or the store was restored and will never send the events. A linearizable read decides.
 	if !g.hasConfirmed && revision < g.before.revision {
 		ctx := g.ctx
-		key := strings.TrimPrefix(watch.keys.Key, g.store.Namespace())
+		key := strings.TrimPrefix(watch.keys.Key, watch.store.Namespace())
 		g.store.Go(func(context.Context) {
 			var backoff Backoff
 			for {
-				if _, err := g.store.currentRevision(ctx, key); !IsTransient(err) || backoff.Wait(ctx) != nil {
+				if _, err := watch.store.currentRevision(ctx, key); !IsTransient(err) || backoff.Wait(ctx) != nil {
 					return
 				}
 			}
@@ -463,7 +463,7 @@ func (g *watchGroup) onEvents(watch *servedWatch, response *pb.WatchResponse) {
 			watch.end(Errorf(Internal, "store sent an event outside of the watched range"))
 			return
 		}
-		g.store.strip(event.Kv, event.PrevKv)
+		watch.store.strip(event.Kv, event.PrevKv)
 	}
 
 	if !watch.add(response.Events, response.Fragment, watch.push) {
@@ -498,7 +498,7 @@ func (g *watchGroup) onCancelled(watch *servedWatch, response *pb.WatchResponse)
 			attemptsMax = renewalsMax
 		}
 		rejection.Code = PermissionDenied
-		g.logInAgain(watch, attemptsMax, g.store.namePermissions(rejection, permission{"read", watch.keys}))
+		g.logInAgain(watch, attemptsMax, watch.store.namePermissions(rejection, permission{"read", watch.keys}))
 	default:
 		g.retries.Failed(g.store.Logger(), watch.keys.Key, "member cancelled a watch", rejection)
 		g.disconnect()
