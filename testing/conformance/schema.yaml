@@ -168,6 +168,7 @@ properties:
         ttl: {$ref: '#/$defs/seconds'}
         user: {type: string}
         password: {type: string}
+        environment: {type: string}
         late: {type: boolean}
         foreign: {type: boolean}
   steps: {type: array, minItems: 1, items: {$ref: '#/$defs/step'}}

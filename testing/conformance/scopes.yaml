@@ -19,6 +19,7 @@ go:
     barrier/: &barriers barriers and queues are left to etcd's client
     queue/: *barriers
     cancel/barriers-and-queues: *barriers
+    environment/queues-and-barriers-are-separate: *barriers
     stm/: &stm optimistic transactions are left to etcd's client
     cancel/views-and-transactions: *stm
     rwlock/: &shared the SDK has no read-write locks and no semaphores

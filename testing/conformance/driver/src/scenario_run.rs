@@ -49,7 +49,7 @@ struct Actor {
     delegated: Vec<String>,
     /// The Rust process that executes the delegated operations. The first of them starts it.
     delegate: OnceCell<Arc<Adapter>>,
-    /// The actor's `endpoints` and `tls`. The delegate uses them too, so that the same faults apply to it.
+    /// The actor's `endpoints`, `tls` and `environment`. The delegate uses them too, so that the same faults apply to it.
     connection: Map<String, Value>,
     /// Whether the scenario has killed the process.
     gone: Mutex<bool>,
@@ -173,11 +173,13 @@ impl ScenarioRun {
                     }
                 }
             }
+            let mut connection = ways.as_object().cloned().unwrap_or_default();
+            connection.extend(args.remove_entry("environment"));
             let actor = Actor {
                 adapter,
                 delegated: language.scope.delegated.clone(),
                 delegate: OnceCell::new(),
-                connection: ways.as_object().cloned().unwrap_or_default(),
+                connection,
                 gone: Mutex::new(false),
             };
             self.actors.insert(name.clone(), actor);
