@@ -35,6 +35,7 @@ nav:
           - Spring Boot: guides/spring.md
           - Ruby: ../sdk-ruby/README.md
           - Use the SDKs with etcd: guides/keep-etcd.md
+          - Keep staging apart from production: guides/environments.md
           - Test your application: guides/testing.md
           - Application metrics and traces: guides/observability.md
       - Discover services:

@@ -205,7 +205,7 @@ class OldestGlibc(unittest.TestCase):
         service = self.spawn(TOOLS / "bin/python", "-m", "uvicorn", "main:app", FOLKMOOT_ENDPOINTS="127.0.0.1:2379")
 
         self.until(service, lambda: json.load(urllib.request.urlopen("http://127.0.0.1:8000/limits")) == {"rps": 250})
-        self.until(service, lambda: "42" in self.output(folkmoot, "get", "report/cursor"))
+        self.until(service, lambda: "42" in self.output(folkmoot, "get", "apps/users/cursor"))
         self.until(service, lambda: ":8000" in self.output(folkmoot, "registry", "list", "users"))
 
     def test_the_sdk_for_node_loads(self):

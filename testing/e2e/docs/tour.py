@@ -23,6 +23,7 @@ from harness import ROOT, Site, exit_on_signals, until
 PAGES = {
     "guides/tour.md": None,
     "concepts/overview.md": None,
+    "guides/environments.md": None,
     "guides/releases.md": 2,
     "guides/templates.md": 1,
 }
