@@ -31,6 +31,9 @@ from testd import Store as Store  # noqa: E402
 ALL_LANGUAGES = os.environ.get("ALL_LANGUAGES") == "1"
 """Whether the programs in Java and Ruby take part. They need more tools than the others."""
 
+ENVIRONMENT = "example"
+"""Keeps the examples apart from everything else in a store."""
+
 PATIENCE = 60.0
 """Timeout of a wait, in seconds."""
 
@@ -87,7 +90,12 @@ class Program:
         self._stage = stage
         self._read = 0
         self.process = subprocess.Popen(
-            command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, stdin=subprocess.PIPE, text=True
+            command,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            stdin=subprocess.PIPE,
+            text=True,
+            env={**os.environ, "FOLKMOOT_ENVIRONMENT": stage.environment},
         )
         self._reader = threading.Thread(target=self._follow)
         self._reader.start()
@@ -164,29 +172,28 @@ class Stage:
     """One run of an example: the store, the started programs, and the output."""
 
     def __init__(
-        self, store: str = "folkmoot", endpoints: str | None = None, loud: bool = True, members: int = 1
+        self,
+        store: str = "folkmoot",
+        endpoints: str | None = None,
+        loud: bool = True,
+        members: int = 1,
+        environment: str = "",
     ) -> None:
-        """Start a store of this kind, or use the one at ``endpoints``."""
+        """Start a store of this kind, or use the one at ``endpoints``. Programs get ``environment``."""
+        self.environment = environment
         self.changed = threading.Condition()
         self.loud = loud
         self._programs: list[Program] = []
         self._store = None if endpoints else Store(store, members=members)
         self.endpoints = endpoints or (self._store.endpoint if self._store else "")
         self.folder = Path(tempfile.mkdtemp(prefix="folkmoot-example-"))
-        self.client = Client(self.endpoints, request_timeout=20)
+        self.client = Client(self.endpoints, request_timeout=20, environment=environment)
         self._clear()
 
     def _clear(self) -> None:
         """Delete the keys of the examples."""
-        for prefix in (
-            "services/example/",
-            "config/example-shop/",
-            "example/report/",
-            "example/gateway/",
-            "example/bank/",
-            "example/sale/",
-        ):
-            self.client.delete_prefix(prefix)
+        for prefix in ("services/default/greeter/", "config/example-shop/", "example/"):
+            self.client.in_environment(ENVIRONMENT).delete_prefix(prefix)
 
     def show(self, text: str) -> None:
         """Print a line, unless output is disabled."""

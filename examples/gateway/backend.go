@@ -51,7 +51,7 @@ func serve(ctx context.Context, endpoints []string, id string) error {
 	defer client.Close()
 
 	// The id stays the same after a restart, so the new process replaces the record of one that has crashed.
-	registration, err := registry.New(client, "example").Register(ctx, "greeter", listener.Addr().String(),
+	registration, err := registry.Default(client).Register(ctx, "greeter", listener.Addr().String(),
 		registry.WithID(id), registry.WithOnConflict(registry.Takeover))
 	if err != nil {
 		return err

@@ -5,7 +5,7 @@ import { Lifecycle } from 'folkmoot'
 import { fastifyFolkmoot } from 'folkmoot/fastify'
 
 // After a crash, the new process has another port, and takes over the old one's record.
-const lifecycle = new Lifecycle('greeter', { namespace: 'example', drainMs: 2000, onConflict: 'takeover' })
+const lifecycle = new Lifecycle('greeter', { drainMs: 2000, onConflict: 'takeover' })
 const app = Fastify().register(fastifyFolkmoot, { lifecycle })
 
 app.get('/*', async () => `hello from ${lifecycle.client.instanceId}, in Node\n`)

@@ -5,7 +5,7 @@ import uvicorn
 from fastapi import FastAPI
 
 # After a crash, the new process has another port, and takes over the old one's record.
-lifecycle = folkmoot.Lifecycle[None]("greeter", namespace="example", drain=2, on_conflict="takeover")
+lifecycle = folkmoot.Lifecycle[None]("greeter", drain=2, on_conflict="takeover")
 app = FastAPI(lifespan=lifecycle.lifespan)
 
 

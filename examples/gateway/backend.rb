@@ -17,7 +17,7 @@ configuration = Puma::Configuration.new do |puma|
   # In an application, this hook is in config/puma.rb. It runs in the master process, after the port has opened.
   puma.before_fork do
     port = launcher.connected_ports.first
-    registry = Folkmoot::Client.new(endpoints).registry("example")
+    registry = Folkmoot::Client.new(endpoints).registry("default")
     registry.register("greeter", host: "127.0.0.1", port:, id:, on_conflict: :takeover, drain: 2).drain_on_stop
     puts "registered #{id} at 127.0.0.1:#{port}"
   end

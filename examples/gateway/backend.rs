@@ -32,7 +32,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let mut terminate = signal(SignalKind::terminate())?;
 
     let client = Client::connect(endpoints.split(',')).await?;
-    let registry = client.registry("example");
+    let registry = client.default_registry();
     // The id stays the same after a restart, so the new process replaces the record of one that has crashed.
     let instance = Instance::new("greeter", address.to_string()).id(&id);
     let registration = registry.register(instance).on_conflict(OnConflict::Takeover).open().await?;

@@ -61,7 +61,7 @@ def play(stage: Stage) -> None:
     """Restart all backends in turn, and then kill two, under load. No request may fail."""
 
     def incarnations(name: str) -> set[str]:
-        instances = stage.client.registry("example").resolve("greeter")
+        instances = stage.client.registry().resolve("greeter")
         return {each.incarnation for each in instances if each.id == name and each.health is Health.UP}
 
     def start(name: str) -> Program:
@@ -146,7 +146,7 @@ def play(stage: Stage) -> None:
     program.terminate()
     for backend in backends.values():
         backend.terminate()
-    assert stage.client.registry("example").resolve("greeter") == ()
+    assert stage.client.registry().resolve("greeter") == ()
 
 
 def play_haproxy(stage: Stage) -> None:
@@ -164,14 +164,14 @@ def play_haproxy(stage: Stage) -> None:
     def start() -> tuple[Program, str]:
         port = free_port()
         register = (
-            f"registry register greeter {host}:{port} --namespace example --check-http / --drain 10s --"
+            f"registry register greeter {host}:{port} --check-http / --drain 10s --"
         )
         server = f"exec {sys.executable} -m http.server -b {host} -d {stage.folder} {port} 2>/dev/null"
         backend = stage.start(f"web-{port}", [*folkmoot, *register.split(), "sh", "-c", server])
         backend.expect("health=UP")
         return backend, port
 
-    flags = f"agent --namespace example --dns-listen {host}:0 --http-listen off --xds-listen off --data-dir"
+    flags = f"agent --dns-listen {host}:0 --http-listen off --xds-listen off --data-dir"
     dns = stage.start("agent", [*folkmoot, *flags.split(), str(stage.folder / "agent")]).expect(
         rf"{host}:\d+"
     )[0]

@@ -83,7 +83,7 @@ export class Routes {
     }
     const id = `${service}/${policy}`
     if (!this.#balancers.has(id)) {
-      this.#balancers.set(id, await this.#client.registry('example').balancer(service, { policy }))
+      this.#balancers.set(id, await this.#client.registry().balancer(service, { policy }))
     }
     return { balancer: this.#balancers.get(id), retries }
   }

@@ -36,7 +36,7 @@ def play_between(stage: Stage, east: str, west: str) -> None:
         return stage.start(name, [*rust("folkmoot"), "--endpoints", site, *words.split()])
 
     def register(name: str, site: str, address: str) -> Program:
-        words = f"registry register api {address}:8080 --namespace example --id {name} --drain 1s"
+        words = f"registry register api {address}:8080 --id {name} --drain 1s"
         instance = start(name, site, words)
         instance.expect(name)
         return instance
@@ -45,7 +45,7 @@ def play_between(stage: Stage, east: str, west: str) -> None:
         stage.say(f"folkmoot {words}")
         start("operator", site, words).expect(expected)
 
-    def expect(address: str, namespace: str = "example") -> None:
+    def expect(address: str, namespace: str = "default") -> None:
         deadline = time.monotonic() + PATIENCE
         while answer(agent, f"/v1/health/service/api?passing&dc={namespace}") != [address]:
             assert time.monotonic() < deadline, f"the agent does not answer with {address}"
@@ -55,16 +55,16 @@ def play_between(stage: Stage, east: str, west: str) -> None:
     stage.say("each site has one instance of api, and a link from the other site")
     local = register("api-east", east, EAST_ADDRESS)
     register("api-west", west, WEST_ADDRESS)
-    link = start("link-east", east, f"link --from {west} --namespace example --as example-west")
-    start("link-west", west, f"link --from {east} --namespace example --as example-east")
-    copies_in_west = start("west", west, "registry watch api --namespace example-east")
-    copies_in_west.expect("api-east@example-east")
+    link = start("link-east", east, f"link --from {west} --as west")
+    start("link-west", west, f"link --from {east} --as east")
+    copies_in_west = start("west", west, "registry watch api --namespace east")
+    copies_in_west.expect("api-east@east")
 
-    flags = "--namespace example --failover example-west --failback-delay 3s"
+    flags = "--failover west --failback-delay 3s"
     listeners = "--http-listen 127.0.0.1:0 --dns-listen off --xds-listen off"
     started = start("agent", east, f"agent {flags} {listeners} --data-dir {stage.folder / 'agent'}")
     agent = started.expect(r'"http":"([^"]+)"')[1]
-    expect(WEST_ADDRESS, "example-west")
+    expect(WEST_ADDRESS, "west")
     expect(EAST_ADDRESS)
 
     stage.say("the east loses its instance, and calls go to the west")
@@ -75,12 +75,12 @@ def play_between(stage: Stage, east: str, west: str) -> None:
     expect(EAST_ADDRESS)
 
     copies_in_west.skip()
-    run(east, "site drain --namespace example", "is drained")
+    run(east, "site drain", "is drained")
     expect(WEST_ADDRESS)
     copies_in_west.expect("DEGRADED")
-    run(east, "site drain --namespace example --undo", "is not drained")
+    run(east, "site drain --undo", "is not drained")
     expect(EAST_ADDRESS)
 
     copies_in_west.terminate()
     link.terminate()
-    run(east, "link delete example-west", "deleted")
+    run(east, "link delete west", "deleted")

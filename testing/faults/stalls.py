@@ -29,7 +29,7 @@ THROTTLED_RUN_SECONDS = 0.05
 THROTTLED_PAUSE_SECONDS = (0.5, 3)
 
 # These are fixed in the backend.
-NAMESPACE = "example"
+NAMESPACE = "default"
 SERVICE = "greeter"
 INSTANCES = {"command", "agent", "go"}
 
