@@ -11,6 +11,8 @@
 binary=$1
 endpoint=
 member=
+# The test's clients inherit the variable, so their names lie in this environment.
+prefix=${FOLKMOOT_ENVIRONMENT:+.folkmoot/environments/$FOLKMOOT_ENVIRONMENT/}
 # Settings and credentials for other stores must not apply to this one.
 for name in $(env | sed -En 's/^((FOLKMOOT|ETCD|ETCDCTL)_[A-Z0-9_]*)=.*/\1/p'); do unset "$name"; done
 folder=$(mktemp -d "${TMPDIR:-/tmp}/folkmoot-testing.XXXXXX") || exit
@@ -85,8 +87,10 @@ find_lease() {
 
 lose() {
   lease=
-  # The runner of a job need not be its oldest replica.
-  find_lease -- "$1" && find_lease -- "$1/runner" && find_lease --prefix -- "$1/" || return
+  for key in ${prefix:+"$prefix$1"} "$1"; do
+    # The runner of a job need not be its oldest replica.
+    find_lease -- "$key" && find_lease -- "$key/runner" && find_lease --prefix -- "$key/" || return
+  done
   [ -n "$lease" ] || fail "no session holds this name, wait until it is acquired name=$1" || return
   revoke "$lease"
 }
