@@ -30,6 +30,7 @@
     <maven.compiler.parameters>true</maven.compiler.parameters>
     <boot.version>3.5.9</boot.version>
     <cloud.version>4.3.1</cloud.version>
+    <gateway.version>4.3.3</gateway.version>
     <output>${project.basedir}/target</output>
   </properties>
 
@@ -40,6 +41,7 @@
       <properties>
         <boot.version>4.2.0</boot.version>
         <cloud.version>5.1.0</cloud.version>
+        <gateway.version>5.1.0</gateway.version>
       </properties>
     </profile>
   </profiles>
@@ -83,6 +85,17 @@
       <groupId>org.springframework.cloud</groupId>
       <artifactId>spring-cloud-starter-loadbalancer</artifactId>
       <version>${cloud.version}</version>
+      <scope>test</scope>
+    </dependency>
+    <dependency>
+      <groupId>org.springframework.cloud</groupId>
+      <artifactId>spring-cloud-starter-gateway-server-webflux</artifactId>
+      <version>${gateway.version}</version>
+      <scope>test</scope>
+    </dependency>
+    <dependency>
+      <groupId>org.springframework.boot</groupId>
+      <artifactId>spring-boot-starter-actuator</artifactId>
       <scope>test</scope>
     </dependency>
     <dependency>

@@ -19,7 +19,7 @@ import java.lang.annotation.Target;
 @Retention(RetentionPolicy.RUNTIME)
 @Target(ElementType.METHOD)
 public @interface Every {
-    /** The job's key prefix in the store. Replicas with the same name share the ticks. */
+    /** The job's key prefix in the store. A service's replicas share the ticks, and another service can't start. */
     String name();
 
     /** An interval such as {@code 1h30m}, or a cron expression with 5 or 6 fields. */

@@ -12,6 +12,7 @@ import org.springframework.context.ApplicationContext;
 import org.springframework.context.ConfigurableApplicationContext;
 import org.springframework.context.annotation.Bean;
 import org.springframework.context.annotation.Configuration;
+import org.springframework.context.annotation.Fallback;
 import org.springframework.context.annotation.PropertySource;
 import reactor.core.publisher.Flux;
 
@@ -23,6 +24,10 @@ import reactor.core.publisher.Flux;
 @ConditionalOnProperty(name = "folkmoot.enabled", matchIfMissing = true)
 @EnableConfigurationProperties(FolkmootProperties.class)
 public final class FolkmootAutoConfiguration {
+    private static final String REGISTRATION = "folkmoot.registration.enabled";
+    /** What {@code @EnableDiscoveryClient(autoRegister = false)} sets. */
+    private static final String CLOUD_REGISTRATION = "spring.cloud.service-registry.auto-registration.enabled";
+
     FolkmootAutoConfiguration() {}
 
     @Bean
@@ -32,7 +37,7 @@ public final class FolkmootAutoConfiguration {
     }
 
     @Bean
-    @ConditionalOnProperty(name = "folkmoot.registration.enabled", matchIfMissing = true)
+    @ConditionalOnProperty(name = {REGISTRATION, CLOUD_REGISTRATION}, matchIfMissing = true)
     Registrar folkmootRegistrar(ApplicationContext context, Client client, FolkmootProperties properties) {
         return new Registrar(context, client.registry(properties.namespace()), properties.registration());
     }
@@ -57,8 +62,21 @@ public final class FolkmootAutoConfiguration {
     @PropertySource("classpath:io/folkmoot/spring/discovery.properties")
     static class WithSpringCloud {
         @Bean
-        Discovery folkmootDiscoveryClient(Client client, FolkmootProperties properties) {
-            return new Discovery(client.registry(properties.namespace()));
+        Heartbeats folkmootHeartbeats(ApplicationContext context) {
+            return new Heartbeats(context);
+        }
+
+        @Bean
+        Discovery folkmootDiscoveryClient(Client client, FolkmootProperties properties, Heartbeats heartbeats) {
+            return new Discovery(client.registry(properties.namespace()), properties.namespace(), heartbeats);
+        }
+
+        /** A fallback, because an application that migrates also has the registration of its old registry. */
+        @Bean
+        @Fallback
+        @ConditionalOnProperty(name = {REGISTRATION, CLOUD_REGISTRATION}, matchIfMissing = true)
+        CloudRegistration folkmootRegistration(Registrar registrar, ApplicationContext context) {
+            return new CloudRegistration(registrar, context);
         }
 
         @Configuration(proxyBeanMethods = false)

@@ -1,6 +1,7 @@
 package io.folkmoot.spring;
 
 import io.folkmoot.Client;
+import io.folkmoot.Declarations;
 import io.folkmoot.FolkmootException;
 import io.folkmoot.JobOptions;
 import io.folkmoot.RecurringWork;
@@ -8,6 +9,7 @@ import io.folkmoot.Tick;
 import java.lang.reflect.InvocationTargetException;
 import java.lang.reflect.Method;
 import java.time.Duration;
+import java.util.ArrayList;
 import java.util.List;
 import java.util.Map;
 import java.util.concurrent.CompletableFuture;
@@ -36,8 +38,11 @@ final class Jobs implements SmartLifecycle {
     private final ConfigurableApplicationContext context;
     private final Client client;
     private final Map<String, Job> jobs = new ConcurrentHashMap<>();
+    private volatile Declarations declarations;
 
     private record Job(Thread thread, CompletableFuture<Void> ended) {}
+
+    private record Annotated(String bean, Method method, Every every) {}
 
     Jobs(ConfigurableApplicationContext context, Client client) {
         this.context = context;
@@ -46,12 +51,34 @@ final class Jobs implements SmartLifecycle {
 
     @Override
     public void start() {
+        var found = new ArrayList<Annotated>();
         // A search by type also finds lazy beans, which a post-processor would miss.
         for (String bean : context.getBeanNamesForType(Object.class, false, true)) {
             Class<?> type = AutoProxyUtils.determineTargetClass(context.getBeanFactory(), bean);
             if (type != null && AnnotationUtils.isCandidateClass(type, Every.class)) {
-                annotatedMethods(type).forEach((method, every) -> start(context.getBean(bean), method, every));
+                annotatedMethods(type).forEach((method, every) -> found.add(new Annotated(bean, method, every)));
             }
+        }
+        if (found.isEmpty()) {
+            return;
+        }
+
+        declare(found.stream().map(job -> resolve(job.every().name())).toList());
+        found.forEach(job -> start(context.getBean(job.bean()), job.method(), job.every()));
+    }
+
+    /** Fails if another service has one of the jobs. */
+    private void declare(List<String> names) {
+        var properties = context.getBean(FolkmootProperties.class);
+        String service = properties.registration().service();
+        if (service == null) {
+            service = context.getEnvironment().getProperty("spring.application.name", "");
+        }
+
+        declarations = client.declarations(service, properties.namespace());
+        // Nothing tells whether an application without a name is another service.
+        if (!service.isEmpty()) {
+            declarations.declare(names);
         }
     }
 
@@ -68,14 +95,18 @@ final class Jobs implements SmartLifecycle {
 
     @Override
     public boolean isRunning() {
-        return !jobs.isEmpty();
+        return declarations != null;
     }
 
     private CompletableFuture<Void> interrupt() {
         jobs.values().forEach(job -> job.thread().interrupt());
         var ends = jobs.values().stream().map(Job::ended).toArray(CompletableFuture<?>[]::new);
         jobs.clear();
-        return CompletableFuture.allOf(ends).exceptionally(reported -> null);
+        var ended = CompletableFuture.allOf(ends).exceptionally(reported -> null);
+
+        Declarations ending = declarations;
+        declarations = null;
+        return ending == null ? ended : ended.thenRun(ending::close);
     }
 
     private static Map<Method, Every> annotatedMethods(Class<?> type) {
@@ -97,10 +128,11 @@ final class Jobs implements SmartLifecycle {
                 .timeLimit(duration(every.timeLimit())).grace(duration(every.grace()))
                 .retries(every.retries()).retryDelay(duration(every.retryDelay()));
         var work = work(bean, method);
+        Declarations declared = declarations;
         var ended = new CompletableFuture<Void>();
         var thread = new Thread(() -> {
             try {
-                client.every(name, schedule, options, work);
+                declared.every(name, schedule, options, work);
             } catch (FolkmootException.Cancelled stopped) {
                 ended.complete(null);
             } catch (RuntimeException | Error error) {

@@ -6,6 +6,9 @@ import io.folkmoot.Registration;
 import io.folkmoot.Registry;
 import java.net.InetAddress;
 import java.net.UnknownHostException;
+import java.util.List;
+import java.util.Map;
+import java.util.concurrent.ConcurrentHashMap;
 import org.apache.commons.logging.Log;
 import org.apache.commons.logging.LogFactory;
 import org.springframework.boot.availability.AvailabilityChangeEvent;
@@ -13,7 +16,6 @@ import org.springframework.boot.availability.ReadinessState;
 import org.springframework.context.ApplicationContext;
 import org.springframework.context.ApplicationListener;
 import org.springframework.context.SmartLifecycle;
-import org.springframework.core.env.Environment;
 import org.springframework.util.Assert;
 
 /**
@@ -23,16 +25,25 @@ import org.springframework.util.Assert;
 final class Registrar implements SmartLifecycle, ApplicationListener<AvailabilityChangeEvent<ReadinessState>> {
     private static final Log LOG = LogFactory.getLog(Registrar.class);
 
+    /** A bean that follows the registration. It keeps Spring Cloud's types, which are optional, out of this class. */
+    interface Observer {
+        void beforeRegistration();
+
+        void afterRegistration();
+    }
+
     private final ApplicationContext context;
     private final Registry registry;
     private final FolkmootProperties.Registration options;
-    private Registration registration;
+    private final Map<String, String> attrs;
+    private volatile Registration registration;
     private boolean isRunning, isReady;
 
     Registrar(ApplicationContext context, Registry registry, FolkmootProperties.Registration options) {
         this.context = context;
         this.registry = registry;
         this.options = options;
+        attrs = new ConcurrentHashMap<>(options.attrs());
     }
 
     @Override
@@ -74,27 +85,57 @@ final class Registrar implements SmartLifecycle, ApplicationListener<Availabilit
         }
     }
 
+    /** Returns null unless the instance is registered. */
+    String id() {
+        Registration current = registration;
+        return current == null ? null : current.id();
+    }
+
+    String service() {
+        return options.service() != null ? options.service() : property("spring.application.name");
+    }
+
+    /** Returns the host as in a URL. */
+    String host() {
+        String host = options.host() != null ? options.host() : ownAddress(property("server.address"));
+        return host.contains(":") ? "[" + host + "]" : host;
+    }
+
+    /** Returns a negative number if there is no port yet. */
+    int port() {
+        return options.port() != null
+                ? options.port() : context.getEnvironment().getProperty("local.server.port", Integer.class, -1);
+    }
+
+    /** Returns the attributes of the next registration, which the caller may change. */
+    Map<String, String> attrs() {
+        return attrs;
+    }
+
+    private String property(String name) {
+        return context.getEnvironment().getProperty(name);
+    }
+
     private void register() {
-        Environment environment = context.getEnvironment();
-        Integer port =
-                options.port() != null ? options.port() : environment.getProperty("local.server.port", Integer.class);
-        if (port == null || port < 0) {
+        if (port() < 0) {
             return;
         }
-        String service =
-                options.service() != null ? options.service() : environment.getProperty("spring.application.name");
+        String service = service();
         Assert.state(service != null,
                 "service has no name, set spring.application.name or folkmoot.registration.enabled=false");
-        String host = options.host() != null ? options.host() : ownAddress(environment.getProperty("server.address"));
-        String address = (host.contains(":") ? "[" + host + "]" : host) + ":" + port;
+        List<Observer> observers = List.copyOf(context.getBeansOfType(Observer.class).values());
+        observers.forEach(Observer::beforeRegistration);
+
+        String address = host() + ":" + port();
         var instance = NewInstance.of(service, address).id(options.id()).onConflict(options.onConflict())
                 .drain(options.drain()).ttl(options.ttl())
                 .weight(options.weight()).zone(options.zone()).version(options.version());
         instance.health(ReadinessCheck.of(context));
         options.tags().forEach(instance::tag);
-        options.attrs().forEach(instance::attr);
+        attrs.forEach(instance::attr);
         registration = registry.register(instance);
         LOG.info("registered service=" + service + " id=" + registration.id() + " address=" + address);
+        observers.forEach(Observer::afterRegistration);
     }
 
     private static String ownAddress(String bound) {

@@ -49,6 +49,25 @@ class JobsTest extends WithApplications {
         assertEquals(early.size() + late.size(), Stream.concat(early.stream(), late.stream()).distinct().count());
     }
 
+    /** J-15. */
+    @Test
+    void anotherServiceCannotStartWithTheJobUnlessItHasItsOwnEnvironment() throws Exception {
+        String unlisted = "folkmoot.registration.enabled=false";
+        String billing = "spring.application.name=billing", shop = "spring.application.name=shop";
+        var replicas = List.of(start(Counting.class, unlisted, billing), start(Counting.class, unlisted, billing));
+
+        assertRefused("other_service=\"billing\"", Counting.class, unlisted, shop);
+        assertRefused("other_namespace=\"default\"", Counting.class, unlisted, billing, "folkmoot.namespace=staging");
+        assertRefused("lowercase", Counting.class, unlisted, shop, "folkmoot.environment=Staging");
+        var separate = start(Counting.class, unlisted, shop, "folkmoot.environment=staging");
+        assertEquals("staging", separate.getBean(Client.class).environment().orElseThrow());
+        eventually(() -> client.inEnvironment("staging").lastRun("job").isPresent());
+
+        replicas.forEach(replica -> replica.close());
+        var ticks = start(Counting.class, unlisted, shop).getBean(Counting.class).ticks;
+        eventually(() -> !ticks.isEmpty());
+    }
+
     @Import(FolkmootAutoConfiguration.class)
     static class Blocking {
         final BlockingQueue<Integer> attempts = new LinkedBlockingQueue<>();

@@ -7,19 +7,25 @@ import io.folkmoot.Health;
 import io.folkmoot.NewInstance;
 import io.folkmoot.Registry;
 import java.time.Duration;
+import java.util.ArrayList;
 import java.util.List;
 import java.util.Map;
 import java.util.function.Supplier;
 import org.junit.jupiter.api.Test;
 import org.springframework.boot.ApplicationRunner;
 import org.springframework.boot.autoconfigure.EnableAutoConfiguration;
+import org.springframework.boot.autoconfigure.ImportAutoConfiguration;
 import org.springframework.boot.availability.AvailabilityChangeEvent;
 import org.springframework.boot.availability.ReadinessState;
 import org.springframework.cloud.client.ServiceInstance;
 import org.springframework.cloud.client.discovery.DiscoveryClient;
 import org.springframework.cloud.client.discovery.ReactiveDiscoveryClient;
+import org.springframework.cloud.client.discovery.event.InstancePreRegisteredEvent;
+import org.springframework.cloud.client.discovery.event.InstanceRegisteredEvent;
 import org.springframework.cloud.client.loadbalancer.LoadBalancerClient;
+import org.springframework.cloud.client.serviceregistry.Registration;
 import org.springframework.context.annotation.Bean;
+import org.springframework.context.event.EventListener;
 import org.springframework.web.bind.annotation.GetMapping;
 import org.springframework.web.bind.annotation.RestController;
 
@@ -67,6 +73,33 @@ class RegistryTest extends WithApplications {
         assertEquals(List.of(), registry.resolve("shop"));
     }
 
+    @ImportAutoConfiguration(FolkmootAutoConfiguration.class)
+    static class Listeners {
+        final List<String> registeredIds = new ArrayList<>();
+
+        @EventListener
+        void before(InstancePreRegisteredEvent event) {
+            event.getRegistration().getMetadata().put("secure", "true");
+        }
+
+        @EventListener
+        void after(InstanceRegisteredEvent<?> event) {
+            registeredIds.add(((Registration) event.getConfig()).getInstanceId());
+        }
+    }
+
+    @Test
+    void springCloudSeesTheRegistrationAndCanAddMetadata() {
+        var context = start(Listeners.class, "spring.application.name=shop", "folkmoot.registration.host=::1",
+                "folkmoot.registration.port=8443", "folkmoot.registration.zone=east", "folkmoot.registration.drain=0s");
+
+        var registered = registry.resolve("shop").get(0);
+        assertEquals(Map.of("secure", "true"), registered.attrs());
+        assertEquals(List.of(registered.id()), context.getBean(Listeners.class).registeredIds);
+        assertEquals("https://[::1]:8443", context.getBean(Registration.class).getUri().toString());
+        assertEquals("east", context.getEnvironment().getProperty("spring.cloud.loadbalancer.zone"));
+    }
+
     @Test
     void discoveryReturnsUsableInstancesAlsoWithoutTheStore() throws Exception {
         var up = registry.register(NewInstance.of("users", "10.0.0.1:80"));
@@ -102,6 +135,9 @@ class RegistryTest extends WithApplications {
         assertFalse(off.getEnvironment().getPropertySources().contains("folkmoot"));
         var partly = start(FolkmootAutoConfiguration.class, "spring.cloud.discovery.enabled=false");
         assertEquals(Map.of(), partly.getBeansOfType(DiscoveryClient.class));
+        start(FolkmootAutoConfiguration.class, "spring.application.name=shop", "folkmoot.registration.port=80",
+                "spring.cloud.service-registry.auto-registration.enabled=false");
+        assertEquals(List.of(), registry.resolve("shop"));
     }
 
     private void awaitHealth(Health health) throws InterruptedException {

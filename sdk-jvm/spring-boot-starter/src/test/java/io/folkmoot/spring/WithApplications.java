@@ -25,7 +25,8 @@ abstract class WithApplications {
     ConfigurableApplicationContext start(Class<?> application, String... properties) {
         var context = new SpringApplicationBuilder(application)
                 .properties("folkmoot.endpoints=" + store.endpoint(), "spring.main.web-application-type=none",
-                        "spring.main.banner-mode=off", "logging.level.root=warn")
+                        "spring.main.banner-mode=off", "logging.level.root=warn",
+                        "spring.cloud.gateway.server.webflux.enabled=false")
                 .properties(properties).run();
         contexts.add(context);
         return context;
