@@ -18,8 +18,8 @@ import org.apache.commons.logging.LogFactory;
 /**
  * The instances of one service or of a whole namespace, kept current by a subscription.
  *
- * <p>A subscription survives an outage by itself, but other errors end it, such as a revoked permission. The last
- * instances then stay in use until a new subscription succeeds.
+ * <p>A subscription survives an outage and a refusal of its credentials by itself. If any other error ends it, the last
+ * instances stay in use until a new subscription succeeds.
  */
 final class InstanceWatch implements AutoCloseable {
     private static final Log LOG = LogFactory.getLog(InstanceWatch.class);

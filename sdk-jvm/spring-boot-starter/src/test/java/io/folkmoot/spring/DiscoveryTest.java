@@ -8,13 +8,17 @@ import static org.junit.jupiter.api.Assertions.assertTrue;
 import io.folkmoot.Access;
 import io.folkmoot.Client;
 import io.folkmoot.FolkmootException;
+import io.folkmoot.Instance;
 import io.folkmoot.Keys;
 import io.folkmoot.NewInstance;
 import io.folkmoot.Registry;
 import java.net.URI;
 import java.util.List;
 import java.util.concurrent.BlockingQueue;
+import java.util.concurrent.Executors;
 import java.util.concurrent.LinkedBlockingQueue;
+import java.util.concurrent.atomic.AtomicInteger;
+import java.util.concurrent.atomic.AtomicReference;
 import java.util.regex.Pattern;
 import org.junit.jupiter.api.Test;
 import org.springframework.boot.autoconfigure.ImportAutoConfiguration;
@@ -104,6 +108,31 @@ class DiscoveryTest extends WithApplications {
             root.registry("default").register(NewInstance.of("users", "127.0.0.1:2"));
             root.auth().roleGrant("shop", users, Access.READ);
             listener.await("[2]");
+        }
+    }
+
+    @Test
+    void aSubscriptionThatEndsIsReplacedAndItsInstancesStayUntilThen() throws Exception {
+        var first = registry.register(NewInstance.of("users", "127.0.0.1:1"));
+        var stream = registry.subscribe("users");
+        var executor = Executors.newSingleThreadScheduledExecutor();
+        var attempts = new AtomicInteger();
+        // Subscribing to an empty name fails.
+        var name = new AtomicReference<>("");
+        try (var watch = new InstanceWatch("service=users", stream, () -> {
+            attempts.incrementAndGet();
+            return registry.subscribeAsync(name.get());
+        }, executor, () -> {})) {
+            stream.close();
+            first.deregister();
+            registry.register(NewInstance.of("users", "127.0.0.1:2"));
+            eventually(() -> attempts.get() >= 2);
+            assertEquals(List.of(1), watch.instances("users").stream().map(Instance::port).toList());
+
+            name.set("users");
+            eventually(() -> watch.instances("users").stream().map(Instance::port).toList().equals(List.of(2)));
+        } finally {
+            executor.shutdownNow();
         }
     }
 
