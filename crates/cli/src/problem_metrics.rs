@@ -1,11 +1,12 @@
 //! The scan behind the metric `folkmoot_problems` of a member.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
+use folkmoot_client::environments;
 use folkmoot_console::Connect;
-use folkmoot_oncall::problems::{Problem, ProblemKind, ProblemScan, ROOTS};
+use folkmoot_oncall::problems::{Coverage, Problem, ProblemKind, ROOTS, StoreScan};
 use folkmoot_oncall::{Scope, SubjectKind};
 use folkmoot_server::config::problems::{self as plugin, Findings, ProblemCount, ProblemMetrics};
 use futures_util::FutureExt as _;
@@ -14,7 +15,8 @@ use tokio::sync::{mpsc, oneshot};
 
 mod work;
 
-/// Most problems of one kind that get a series of their own. Clients choose the names, and so their number.
+/// Most problems of one kind and environment that get a series of their own. Clients choose the names, and so their
+/// number. The length of the list bounds the series of all environments.
 const NAMED_PER_KIND_MAX: usize = 100;
 /// A problem whose subject has a longer name gets a number instead.
 const SUBJECT_BYTES_MAX: usize = 200;
@@ -39,7 +41,9 @@ struct ProblemScanner {
 
 impl plugin::ProblemScanner for ProblemScanner {
     fn prefixes(&self) -> &'static [&'static str] {
-        &ROOTS
+        static PREFIXES: LazyLock<Vec<&str>> =
+            LazyLock::new(|| [&ROOTS[..], &[environments::PREFIX]].concat());
+        &PREFIXES
     }
 
     fn start(&self, connect: Connect) -> io::Result<Box<dyn plugin::ProblemScan>> {
@@ -77,8 +81,8 @@ async fn answer(mut requests: mpsc::Receiver<Request>, connect: Connect, named_p
         Ok(client) => client,
         Err(error) => return tracing::warn!(%error, "cannot start the scan for application problems"),
     };
-    let mut scan = ProblemScan::new(client.clone(), Scope::all()).writing_notes();
-    let mut meter = work::WorkMeter::new(named_per_kind_max);
+    let mut scan = StoreScan::new(client.clone(), Scope::all(), Coverage::All).writing_notes();
+    let mut meter = work::WorkMeters::new(named_per_kind_max);
 
     while let Some(mut request) = requests.recv().await {
         let problems = tokio::select! {
@@ -87,7 +91,7 @@ async fn answer(mut requests: mpsc::Receiver<Request>, connect: Connect, named_p
         };
         let findings = problems.map(|problems| Findings {
             counts: count(&problems, named_per_kind_max),
-            work: meter.measure(scan.queue_depths(), scan.skipped_ticks(), scan.link_lags()),
+            work: meter.measure(&mut scan),
             bytes_held: scan.bytes_held() + meter.bytes_held(),
             is_reading: scan.is_reading(),
         });
@@ -98,13 +102,24 @@ async fn answer(mut requests: mpsc::Receiver<Request>, connect: Connect, named_p
 
 /// Returns the series for the problems that are not dismissed. Their sum is the number of those problems.
 fn count(problems: &[Problem], named_per_kind_max: usize) -> Vec<ProblemCount> {
+    let mut names = BTreeSet::from([""]);
+    names.extend(problems.iter().map(|problem| problem.environment.as_str()));
+    let of_environment = |name: &str| {
+        let open = problems.iter().filter(|problem| problem.environment == name && !problem.is_dismissed);
+        count_in(name, &Vec::from_iter(open), named_per_kind_max)
+    };
+    names.into_iter().flat_map(of_environment).collect()
+}
+
+/// Returns the series for the open problems of one environment. Its numbers don't depend on the others.
+fn count_in(environment: &str, problems: &[&Problem], named_per_kind_max: usize) -> Vec<ProblemCount> {
     let mut counts = Vec::new();
     let mut numbers = BTreeMap::<_, BTreeMap<_, usize>>::new();
     for kind in ProblemKind::ALL {
-        // Each kind has the series without a name, so that a graph shows 0 and not a gap.
+        // Each kind has one series without any name, so that a graph shows 0 and not a gap.
         let unnamed = (kind.subject_kind().unwrap_or(SubjectKind::Store), String::new(), kind.severity());
-        let mut by_subject = BTreeMap::from([(unnamed, 0)]);
-        let active = problems.iter().filter(|problem| problem.kind == kind && !problem.is_dismissed);
+        let mut by_subject = BTreeMap::from_iter(environment.is_empty().then_some((unnamed, 0)));
+        let active = problems.iter().filter(|problem| problem.kind == kind);
         for (position, problem) in active.enumerate() {
             let mut subject = problem.subject.full_name();
             if position >= named_per_kind_max || !is_fit_for_label(&subject) {
@@ -120,6 +135,7 @@ fn count(problems: &[Problem], named_per_kind_max: usize) -> Vec<ProblemCount> {
 
         for ((subject_kind, subject, severity), count) in by_subject {
             counts.push(ProblemCount {
+                environment: environment.to_owned(),
                 kind: kind.name(),
                 severity: severity.name(),
                 subject_kind: subject_kind.name(),
@@ -164,5 +180,18 @@ mod tests {
         assert_eq!(series(1), ["=0", "#1=1", "#2=1", "#3=1", "#4=1", "a=1"]);
         assert_eq!(series(0), ["=0", "#1=1", "#2=1", "#3=1", "#4=1", "#5=1"]);
         assert_eq!(count(&[], NAMED_PER_KIND_MAX).len(), ProblemKind::ALL.len());
+    }
+
+    #[test]
+    fn each_environment_numbers_its_own_problems() {
+        let failed = Problem::new(ProblemKind::JobFailed, Subject::new(SubjectKind::Job, "a"), 1, None, "");
+        let problems = ["", "prod", "staging"].map(|name| failed.clone().in_environment(name));
+
+        let counts = count(&problems, 0);
+
+        let open = counts.iter().filter(|series| series.count > 0);
+        let labels = Vec::from_iter(open.map(|series| format!("{}/{}", series.environment, series.subject)));
+        assert_eq!(labels, ["/#1", "prod/#1", "staging/#1"]);
+        assert_eq!(counts.len(), ProblemKind::ALL.len() + problems.len());
     }
 }

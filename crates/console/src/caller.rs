@@ -35,6 +35,8 @@ pub struct Login {
 pub struct Identity {
     pub login: Option<Login>,
     pub address: Option<IpAddr>,
+    /// The environment that the page shows; empty for none.
+    pub environment: String,
 }
 
 /// The state that all callers of one console share.
@@ -73,7 +75,11 @@ impl Caller {
 
     /// Returns the same caller without its login.
     pub fn anonymous(&self) -> Self {
-        Self::new(Arc::clone(&self.shared), Identity { login: None, ..self.identity }, self.connect.clone())
+        Self::new(
+            Arc::clone(&self.shared),
+            Identity { login: None, ..self.identity.clone() },
+            self.connect.clone(),
+        )
     }
 
     /// Returns the endpoints of the store. Inside a member, which `connect` indicates, that member is the only one.
@@ -81,8 +87,13 @@ impl Caller {
         if self.connect.is_some() { vec![OWN_MEMBER.into()] } else { self.shared.config.endpoints.clone() }
     }
 
-    /// Returns a new client of the store.
+    /// Returns a new client of the store, in the page's environment.
     pub fn store(&self) -> Result<Client> {
+        Ok(self.cluster()?.in_environment(&self.identity.environment)?)
+    }
+
+    /// Returns a new client without an environment, for what belongs to the whole cluster.
+    pub fn cluster(&self) -> Result<Client> {
         self.client(&self.endpoints())
     }
 

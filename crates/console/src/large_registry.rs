@@ -3,13 +3,14 @@
 //! All browsers share them. The console still has no permissions: a caller must be allowed to read all their sources,
 //! and its own client brings them up to date.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
 use folkmoot_client::{CATALOG_PREFIX, Client, ErrorKind, Get, Result};
 use folkmoot_oncall::Scope;
 use folkmoot_oncall::problems::{Problem, ProblemScan, Services};
-use tokio::sync::{Mutex, MutexGuard};
+use tokio::sync::{Mutex, OwnedMutexGuard};
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep};
 
@@ -22,11 +23,24 @@ const SMALL_KEYS_MAX: i64 = 50_000;
 const SLICE: Duration = Duration::from_secs(2);
 /// The facts are dropped after this time without a request.
 const IDLE_MAX: Duration = Duration::from_secs(600);
+/// Most environments whose facts are kept.
+const REGISTRIES_MAX: usize = 3;
 
+/// The facts of the environments that were requested last, the newest first.
 #[derive(Debug, Default)]
-pub struct LargeRegistry {
+pub struct LargeRegistry(parking_lot::Mutex<VecDeque<Facts>>);
+
+#[derive(Debug)]
+struct Facts {
+    environment: String,
     services: Arc<Mutex<Services>>,
-    expiry: parking_lot::Mutex<Option<AbortHandle>>,
+    expiry: AbortHandle,
+}
+
+impl Drop for Facts {
+    fn drop(&mut self) {
+        self.expiry.abort();
+    }
 }
 
 impl LargeRegistry {
@@ -36,7 +50,7 @@ impl LargeRegistry {
         &self,
         store: &Client,
         scope: &Scope,
-    ) -> Result<Option<(Vec<Problem>, MutexGuard<'_, Services>)>> {
+    ) -> Result<Option<(Vec<Problem>, OwnedMutexGuard<Services>)>> {
         // A scope is only the claim of a browser. The store checks the permissions for both counts.
         let is_shared = scope.covers(ROOT)
             && scope.covers(CATALOG_PREFIX)
@@ -46,8 +60,7 @@ impl LargeRegistry {
             return Ok(None);
         }
 
-        self.postpone_expiry();
-        let mut services = self.services.lock().await;
+        let mut services = self.facts_of(store.environment().unwrap_or_default()).lock_owned().await;
         let start = Instant::now();
         let mut scan = ProblemScan::new(store.clone(), scope.clone());
         if !services.is_current() {
@@ -62,15 +75,22 @@ impl LargeRegistry {
         Ok(Some((problems, services)))
     }
 
-    fn postpone_expiry(&self) {
-        let services = Arc::clone(&self.services);
+    /// Returns the facts of an environment, and postpones their expiry.
+    fn facts_of(&self, environment: &str) -> Arc<Mutex<Services>> {
+        let mut all = self.0.lock();
+        let position = all.iter().position(|facts| facts.environment == environment);
+        let former = position.and_then(|position| all.remove(position));
+        let services = former.map(|facts| Arc::clone(&facts.services)).unwrap_or_default();
+
+        let expiring = Arc::clone(&services);
         let expiry = tokio::spawn(async move {
             sleep(IDLE_MAX).await;
-            *services.lock().await = Services::default();
+            *expiring.lock().await = Services::default();
         });
-        if let Some(earlier) = self.expiry.lock().replace(expiry.abort_handle()) {
-            earlier.abort();
-        }
+        let environment = environment.to_owned();
+        all.push_front(Facts { environment, services: Arc::clone(&services), expiry: expiry.abort_handle() });
+        all.truncate(REGISTRIES_MAX);
+        services
     }
 }
 

@@ -32,6 +32,15 @@ impl Readable {
         Scope::from_ranges(self.within(b"").iter().map(Range::keys))
     }
 
+    /// Returns the ranges as a client names them that adds `prefix` to all keys.
+    pub fn below(&self, prefix: &str) -> Vec<Range> {
+        if prefix.is_empty() {
+            return self.within(b"");
+        }
+        let bounds = self.scope().below(prefix).within("").into_iter().map(|keys| keys.bounds());
+        bounds.map(|(start, end)| Range::of_wire(&start, &end)).collect()
+    }
+
     /// Returns the readable parts of a prefix, in order.
     pub fn within(&self, prefix: &[u8]) -> Vec<Range> {
         let all = Range::prefix(prefix);

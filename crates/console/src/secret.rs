@@ -1,5 +1,6 @@
 //! Guesses which plain values are secrets. This protects screens: the caller may read them, and can request them.
 
+use folkmoot_client::environments;
 use memchr::memmem;
 
 const WORDS: [&str; 16] = [
@@ -38,7 +39,8 @@ pub fn is_secret(key: &[u8], value: &[u8]) -> bool {
         return false;
     }
 
-    let key = key.to_ascii_lowercase();
+    // A page without an environment shows the keys of all environments too.
+    let key = environments::split(key).map_or(key, |(_, within)| within).to_ascii_lowercase();
     let value = value.to_ascii_lowercase();
     // The second form has its slashes escaped, as JSON allows.
     let scheme_ends = ["://", r":\/\/"];
@@ -114,6 +116,7 @@ mod tests {
             ("db/PASSWORD", "x", true),
             ("config/shop/items/pin", "1", true),
             ("config/shop/values/0000000001", "1", true),
+            (".folkmoot/environments/prod/config/shop/items/pin", "1", true),
             ("config/shop/head.staged", "1", true),
             ("app", r#"{"dbPassword": "x"}"#, true),
             ("app", "AWS_SECRET_ACCESS_KEY=x", true),

@@ -49,7 +49,10 @@ pub async fn route(
 ) -> Result<Response<Body>> {
     let path = match request.uri().path() {
         // The address is relative, so that it works behind a proxy that adds a prefix.
-        "/" | "/console" => return redirect("console/"),
+        "/" | "/console" => {
+            let query = request.uri().query().map(|query| format!("?{query}"));
+            return redirect(&format!("console/{}", query.unwrap_or_default()));
+        }
         path => path.strip_prefix("/console/").unwrap_or(path),
     };
     if let Some(issuer) = path.strip_prefix(RETURN_FOLDER) {
@@ -69,7 +72,9 @@ pub async fn route(
         return Err(Error::new(ErrorKind::PermissionDenied, message));
     }
 
-    let caller = Caller::new(shared, Identity { login: login_of(&request), address }, connect);
+    let identity =
+        Identity { login: login_of(&request), address, environment: environment_of(&request).to_owned() };
+    let caller = Caller::new(shared, identity, connect);
     // A call that sets a cookie has no slash in its name, because its folder becomes the path of the cookie.
     match name {
         "login" => with_login(&request, api::log_in(&caller, request.body()).await?, None),
@@ -119,6 +124,12 @@ async fn renew(caller: &Caller, request: &Request<Bytes>) -> Result<Response<Bod
         return Ok(response);
     }
     Ok(Cookie::Renewal.set_bytes(request, response, &key.seal(grant)?))
+}
+
+/// Returns the environment in the query. A valid name needs no escapes, and the client refuses all others.
+fn environment_of<B>(request: &Request<B>) -> &str {
+    let mut parameters = request.uri().query().unwrap_or_default().split('&');
+    parameters.find_map(|parameter| parameter.strip_prefix("environment=")).unwrap_or_default()
 }
 
 fn grant_of(request: &Request<Bytes>) -> Option<(GrantKey, Grant)> {

@@ -11,6 +11,7 @@ use folkmoot_client::recipes::decode::{ConfigKey, ElectionRecord, Process, recor
 use folkmoot_client::recipes::registry::{self, Health, Record};
 use folkmoot_client::{
     CATALOG_PREFIX, Client, Error, ErrorKind, KeyValue, Keys, LockStatus, Pages, RecipeKind, Result,
+    environments,
 };
 use serde::Serialize;
 use tokio::time::{Instant, timeout_at};
@@ -210,7 +211,8 @@ impl Search<'_> {
 
         // An uncontended lock can lie anywhere. If the store is too large for that search, the index still has the rest.
         let halfway = self.deadline - self.deadline.saturating_duration_since(Instant::now()) / 2;
-        let everywhere = until(halfway, self.holdings_in(self.scope.within(""), &leaders, found)).await;
+        let own_keys = self.scope.without(environments::PREFIX).within("");
+        let everywhere = until(halfway, self.holdings_in(own_keys, &leaders, found)).await;
         if everywhere.is_err() && found.is_empty() {
             self.holdings_in(recorded, &leaders, found).await?;
         }

@@ -7,10 +7,12 @@
 //! - Reading changes nothing. An operator's command writes a [note](notes), and the Raft leader's scan notes what is
 //!   open.
 //! - Only the index of recipes, `services/`, `config/` and the keys that the index names are read. The view
-//!   of an [`instance`] also searches the names of all keys for locks.
+//!   of an [`instance`] also searches the names of all keys for locks. The same goes within each of the
+//!   [`environments`].
 //! - All records are untrusted. A damaged one becomes a problem or an event, and never ends the list.
 
 mod ending;
+pub mod environments;
 pub mod instance;
 pub mod notes;
 mod problem;

@@ -352,6 +352,9 @@ pub struct Problem {
     pub severity: Severity,
     /// The service, configuration or recipe that has it.
     pub subject: Subject,
+    /// The environment of the subject; empty outside environments, and for the cluster's own problems.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub environment: String,
     /// The instance whose log to read first. For a service or a configuration, this is its id there.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub instance: Option<String>,
@@ -405,6 +408,7 @@ impl Problem {
             remedy: None,
             instance: None,
             subject,
+            environment: String::new(),
             since_ms,
             cause: one_short_line(cause.as_ref()),
             next_step: kind.next_step().to_owned(),
@@ -413,6 +417,34 @@ impl Problem {
             effects: Vec::new(),
             caused_by: None,
             shortage: None,
+        }
+    }
+
+    /// Moves a problem and its effects into an environment, and makes their commands select it. The empty name changes
+    /// nothing.
+    #[must_use]
+    pub fn in_environment(mut self, name: &str) -> Self {
+        if name.is_empty() {
+            return self;
+        }
+
+        let program = format!("folkmoot --environment={}", shell_word(name));
+        self.command = self.command.replacen("folkmoot", &program, 1);
+        if let Some(remedy) = &mut self.remedy {
+            remedy.command = match self.kind {
+                ProblemKind::SecretsUnbound => rebind_command(&program, &self.subject),
+                _ => remedy.command.replacen("folkmoot", &program, 1),
+            };
+        }
+        self.effects = self.effects.into_iter().map(|effect| effect.in_environment(name)).collect();
+        Self { environment: name.to_owned(), ..self }
+    }
+
+    /// Returns the subject with its environment, such as `job invoices in environment prod`.
+    pub fn full_subject(&self) -> String {
+        match self.environment.as_str() {
+            "" => self.subject.to_string(),
+            name => format!("{} in environment {name}", self.subject),
         }
     }
 
@@ -470,6 +502,12 @@ impl Problem {
     }
 }
 
+/// Returns the command that encrypts the secrets of a configuration again. It runs `program` twice.
+pub(crate) fn rebind_command(program: &str, config: &Subject) -> String {
+    let name = argument(&config.name);
+    format!("{program} config recipients set {name} $({program} config recipients get {name})")
+}
+
 pub(crate) fn one_short_line(text: &str) -> String {
     let mut characters = text.chars().map(|character| if character.is_control() { ' ' } else { character });
     let mut line: String = characters.by_ref().take(CAUSE_CHARS_MAX).collect();
@@ -506,6 +544,27 @@ mod tests {
         assert_eq!(command("billing/invoices"), "folkmoot job runs billing/invoices");
         assert_eq!(command("a'; rm $HOME"), r#"folkmoot job runs "a'; rm "'$HOME'"#);
         assert_eq!(command("--endpoints"), "folkmoot job runs -- --endpoints");
+    }
+
+    #[test]
+    fn every_command_of_a_problem_selects_its_environment() {
+        for kind in ProblemKind::ALL {
+            let subject = Subject::new(kind.subject_kind().unwrap_or(SubjectKind::Job), "a");
+            let mut problem = Problem::new(kind, subject.clone(), 0, None, "");
+            problem.effects.push(problem.clone());
+            if kind == ProblemKind::SecretsUnbound {
+                let command = rebind_command("folkmoot", &subject);
+                problem.remedy = Some(Remedy { condition: String::new(), command });
+            }
+
+            let json = serde_json::json!(problem.in_environment("prod")).to_string();
+
+            assert_eq!(
+                json.matches("folkmoot").count(),
+                json.matches("folkmoot --environment=prod ").count()
+            );
+            assert_eq!(json.matches(r#""environment":"prod""#).count(), 2);
+        }
     }
 
     #[test]

@@ -176,6 +176,33 @@ impl Scope {
         first.is_some_and(|span| span.start <= wanted.start && span.end >= wanted.end)
     }
 
+    /// Returns the scope of a client that adds `prefix` to all keys.
+    #[must_use]
+    pub fn below(&self, prefix: &str) -> Self {
+        if prefix.is_empty() {
+            return self.clone();
+        }
+        Self { spans: self.spans.iter().filter_map(|span| span.below(prefix.as_bytes())).collect() }
+    }
+
+    /// Returns this scope without the keys below `prefix`.
+    #[must_use]
+    pub fn without(&self, prefix: &str) -> Self {
+        let Some(hole) = Span::of(&Keys::prefix(prefix)) else { return self.clone() };
+        let before = Span { start: OPEN.to_vec(), end: End::Before(hole.start) };
+        let after = match hole.end {
+            End::Before(start) => Some(Span { start, end: End::Open }),
+            End::Open => None,
+        };
+
+        let sides = [Some(before), after];
+        let parts = sides
+            .iter()
+            .flatten()
+            .flat_map(|side| self.spans.iter().filter_map(|span| span.intersection(side)));
+        Self { spans: parts.collect() }
+    }
+
     /// Returns one readable key, in the index of recipes if possible. It need not exist.
     pub(crate) fn any_key(&self) -> Option<Keys> {
         if self.covers(CATALOG_PREFIX) {
@@ -233,6 +260,19 @@ mod tests {
                 let holders = parts.iter().filter(|part| contains(part, &key)).count();
                 prop_assert_eq!(holders, usize::from(is_readable && is_wanted), "{}", key);
                 prop_assert!(is_readable || !is_wanted || !scope.covers(&prefix), "{}", key);
+            }
+        }
+
+        #[test]
+        fn a_prefix_splits_a_scope_without_a_loss(ranges in ranges(), prefix in "[a-c]{0,2}") {
+            let scope = Scope::from_ranges(ranges);
+            let holds = |scope: &Scope, key: &str| scope.within("").iter().any(|part| contains(part, key));
+            for key in universe() {
+                let rest = key.strip_prefix(&prefix);
+                prop_assert_eq!(holds(&scope.without(&prefix), &key), holds(&scope, &key) && rest.is_none());
+                if let Some(rest) = rest.filter(|rest| !rest.is_empty()) {
+                    prop_assert_eq!(holds(&scope.below(&prefix), rest), holds(&scope, &key), "{}", key);
+                }
             }
         }
     }

@@ -85,6 +85,15 @@ impl Samples<'_> {
         self.sample("", values, None, value.number());
     }
 
+    /// Like [`Self::labelled`], but leaves out the first label if its value is empty.
+    pub fn with_optional_label(&mut self, values: &[&str], value: impl Number) {
+        let labels = self.labels;
+        let skipped = usize::from(values.first() == Some(&""));
+        self.labels = &labels[skipped..];
+        self.labelled(&values[skipped..], value);
+        self.labels = labels;
+    }
+
     /// Like [`Self::labelled`], but never with an exponent, so that a script can read the value as an integer.
     pub fn integer(&mut self, values: &[&str], value: u64) {
         self.series("", values, None);

@@ -23,6 +23,8 @@ pub enum ProblemMetrics {
 /// One series of `folkmoot_problems`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ProblemCount {
+    /// Environment of their subject; empty for none.
+    pub environment: String,
     /// Kind of the problems, such as `job-failed`.
     pub kind: &'static str,
     /// `critical` or `warning`.
@@ -53,8 +55,8 @@ pub struct WorkMetrics {
 pub struct Findings {
     /// The series of the metric.
     pub counts: Vec<ProblemCount>,
-    /// The series of jobs, queues and links.
-    pub work: WorkMetrics,
+    /// The series of jobs, queues and links, by environment. The empty name stands for none.
+    pub work: BTreeMap<String, WorkMetrics>,
     /// Estimated memory that the scan keeps for its next round.
     pub bytes_held: usize,
     /// Whether the round ran out of time while it was making progress, so that the series are incomplete.

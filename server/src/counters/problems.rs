@@ -1,5 +1,6 @@
 //! The latest result of the leader's scan of applications.
 
+use std::collections::BTreeMap;
 use std::time::Instant;
 
 use crate::config::problems::{ProblemCount, WorkMetrics};
@@ -9,8 +10,8 @@ use crate::config::problems::{ProblemCount, WorkMetrics};
 pub struct LastScan {
     /// The series of `folkmoot_problems`.
     pub counts: Vec<ProblemCount>,
-    /// The series of jobs and queues.
-    pub work: WorkMetrics,
+    /// The series of jobs and queues, by environment.
+    pub work: BTreeMap<String, WorkMetrics>,
     /// End of the last round that succeeded. Before the first, the time at which this member began to scan.
     pub at: Instant,
 }

@@ -3,6 +3,7 @@
 //! Only the leader scans, so a cluster pays for one scan. The scan is a client of this member with a row in the
 //! table of connections: its reads take turns with all others, and it ends when the member needs its memory.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -12,7 +13,7 @@ use tokio::time::{sleep, timeout};
 use super::listener::Serves;
 use super::own_connection::connector;
 use super::router::Router;
-use crate::config::problems::{Findings, ProblemScanner, WorkMetrics};
+use crate::config::problems::{Findings, ProblemScanner};
 use crate::counters::LastScan;
 use crate::limits::{WorkLength, read_in_background};
 use crate::member::NodeHandle;
@@ -56,7 +57,7 @@ async fn scan(
         return Ok(());
     }
     // The age also grows if no round ever succeeds.
-    let nothing_yet = || LastScan { counts: Vec::new(), work: WorkMetrics::default(), at: Instant::now() };
+    let nothing_yet = || LastScan { counts: Vec::new(), work: BTreeMap::new(), at: Instant::now() };
     node.counters().problems.lock().get_or_insert_with(nothing_yet);
 
     if !has_recipes(node, problem_scanner.prefixes()).await? {

@@ -91,11 +91,19 @@ pub(super) fn count(problems: &[ClusterProblem], detail: ProblemMetrics, counts:
         let subject_kind = "store";
 
         let existing = counts.iter_mut().find(|series| {
-            series.kind == kind && series.subject_kind == subject_kind && series.subject == subject
+            let is_same_subject = series.subject_kind == subject_kind && series.subject == subject;
+            series.environment.is_empty() && series.kind == kind && is_same_subject
         });
         match existing {
             Some(series) => series.count += 1,
-            None => counts.push(ProblemCount { kind, severity, subject_kind, subject, count: 1 }),
+            None => counts.push(ProblemCount {
+                environment: String::new(),
+                kind,
+                severity,
+                subject_kind,
+                subject,
+                count: 1,
+            }),
         }
     }
 }

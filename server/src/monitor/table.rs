@@ -327,9 +327,9 @@ metrics! {
         |view, out| out.value(view.diagnostics.disk_stalled_since_ms != 0);
     "folkmoot_issuers_failing" Gauge [] "Trusted issuers whose keys this member cannot refresh." =>
         |view, out| out.value(view.diagnostics.issuers.iter().filter(|issuer| issuer.failing_since_ms != 0).count());
-    "folkmoot_job_skipped_ticks_total" Counter ["subject"] "Ticks that jobs have skipped. Only the Raft leader exports this." =>
-        |view, out| for (subject, value) in view.last_scan.iter().flat_map(|last_scan| &last_scan.work.skipped_ticks) {
-            out.labelled(&[subject], *value);
+    "folkmoot_job_skipped_ticks_total" Counter ["environment" "subject"] "Ticks that jobs have skipped. Only the Raft leader exports this." =>
+        |view, out| for (labels, value) in view.work(|work| &work.skipped_ticks) {
+            out.with_optional_label(&labels, value);
         };
     "folkmoot_last_repair_timestamp_seconds" Gauge [] "End of this member's last repair; 0 for none." =>
         |view, out| out.value(view.diagnostics.repaired_time_ms as f64 / 1e3);
@@ -343,9 +343,9 @@ metrics! {
         |_, out| for limit in Limit::ALL {
             out.labelled(&[limit.name()], limited_count(*limit));
         };
-    "folkmoot_link_lag_seconds" Gauge ["subject"] "How far a link is behind its source. Only the Raft leader exports this." =>
-        |view, out| for (subject, value) in view.last_scan.iter().flat_map(|last_scan| &last_scan.work.link_lag_seconds) {
-            out.labelled(&[subject], *value);
+    "folkmoot_link_lag_seconds" Gauge ["environment" "subject"] "How far a link is behind its source. Only the Raft leader exports this." =>
+        |view, out| for (labels, value) in view.work(|work| &work.link_lag_seconds) {
+            out.with_optional_label(&labels, value);
         };
     "folkmoot_log_size_bytes" Gauge [] "Size of the log files." =>
         |view, out| out.value(view.metrics.log.size_bytes.get());
@@ -367,21 +367,21 @@ metrics! {
         |view, out| for usage in view.node.reader().quota_usages() {
             out.labelled(&[&usage.quota.prefix, usage.quota.unit()], usage.used);
         };
-    "folkmoot_problems" Gauge ["kind" "severity" "subject" "subject_kind"] "Open problems of the cluster and its applications. Only the Raft leader exports them, or a member without one." =>
+    "folkmoot_problems" Gauge ["environment" "kind" "severity" "subject" "subject_kind"] "Open problems of the cluster and its applications. Only the Raft leader exports them, or a member without one." =>
         |view, out| for series in view.problems() {
-            out.labelled(&[series.kind, series.severity, &series.subject, series.subject_kind], series.count);
+            out.with_optional_label(&[&series.environment, series.kind, series.severity, &series.subject, series.subject_kind], series.count);
         };
     "folkmoot_problems_age_seconds" Gauge [] "Time since the Raft leader last checked the applications." =>
         |view, out| if let Some(last_scan) = &view.last_scan {
             out.value(last_scan.at.elapsed().as_secs());
         };
-    "folkmoot_queue_messages" Gauge ["subject"] "Messages in queues, without dead letters. Only the Raft leader exports this." =>
-        |view, out| for (subject, value) in view.last_scan.iter().flat_map(|last_scan| &last_scan.work.queue_messages) {
-            out.labelled(&[subject], *value);
+    "folkmoot_queue_messages" Gauge ["environment" "subject"] "Messages in queues, without dead letters. Only the Raft leader exports this." =>
+        |view, out| for (labels, value) in view.work(|work| &work.queue_messages) {
+            out.with_optional_label(&labels, value);
         };
-    "folkmoot_queue_oldest_message_age_seconds" Gauge ["subject"] "Age of the oldest message; 0 for none. Only the Raft leader exports this." =>
-        |view, out| for (subject, value) in view.last_scan.iter().flat_map(|last_scan| &last_scan.work.queue_age_seconds) {
-            out.labelled(&[subject], *value);
+    "folkmoot_queue_oldest_message_age_seconds" Gauge ["environment" "subject"] "Age of the oldest message; 0 for none. Only the Raft leader exports this." =>
+        |view, out| for (labels, value) in view.work(|work| &work.queue_age_seconds) {
+            out.with_optional_label(&labels, value);
         };
     "folkmoot_quota_compactions_total" Counter [] "Compactions that this member has caused because its database was near the quota." =>
         |view, out| out.value(view.metrics.engine.quota_compactions.get());

@@ -1,5 +1,6 @@
 //! Collects the member's state for a metrics scrape, and renders it as Prometheus text.
 
+use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -15,7 +16,7 @@ use folkmoot_tls::ClientCertificates;
 use http::{HeaderValue, Response, StatusCode, header};
 
 use super::table::METRICS;
-use crate::config::problems::ProblemCount;
+use crate::config::problems::{ProblemCount, WorkMetrics};
 use crate::counters::{LastScan, Metrics, PeerMetrics, RuntimeMetrics};
 use crate::limits::{Client, acquire_permit, unread_bytes};
 use crate::member::{NodeHandle, Published};
@@ -108,6 +109,19 @@ impl<'a> View<'a> {
         }
         let peers = metrics.peers.all().into_iter().map(|(id, peer)| (id.to_string(), peer)).collect();
         Self { peers, ..view }
+    }
+
+    /// Returns one metric of jobs, queues or links: the environment and the subject of each series, and its value.
+    pub fn work(&self, metric: fn(&WorkMetrics) -> &BTreeMap<String, u64>) -> Vec<([&str; 2], u64)> {
+        let mut series = Vec::new();
+        for (environment, work) in self.last_scan.iter().flat_map(|last_scan| &last_scan.work) {
+            series.extend(
+                metric(work)
+                    .iter()
+                    .map(|(subject, value)| ([environment.as_str(), subject.as_str()], *value)),
+            );
+        }
+        series
     }
 
     /// Returns the series of `folkmoot_problems`. A member that follows a Raft leader leaves them to it.

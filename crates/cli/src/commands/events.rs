@@ -16,7 +16,7 @@ use tempfile::NamedTempFile;
 use tokio::time::{sleep, timeout};
 
 use super::history::time;
-use super::problem::selector;
+use super::problem::{in_environment, selector};
 use crate::child::{ChildArgs, CredentialArgs, Running, check_program};
 use crate::context::Context;
 use crate::failure::{Failure, Result};
@@ -156,7 +156,8 @@ impl EventsArgs {
         }
         if found.events.is_empty() {
             let of_subject = self.subject.as_ref().map(|text| format!(" of {text:?}")).unwrap_or_default();
-            note(&format!("no events{of_subject} since {}", list::time(Some(since_ms))));
+            let environment = in_environment(store);
+            note(&format!("no events{of_subject}{environment} since {}", list::time(Some(since_ms))));
         }
         if found.omitted > 0 {
             note(&format!(

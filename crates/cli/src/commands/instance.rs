@@ -61,7 +61,7 @@ impl InstanceArgs {
             } else {
                 "instance not found, but the search was incomplete"
             };
-            return Err(Failure::new(format!("{text}; id={id:?}")));
+            return Err(Failure::new(format!("{text}; id={id:?}{}", store.environment_field())));
         }
         if let Some(other) =
             activity.registrations.iter().find(|entry| entry.instance != id && !entry.has_generated_id())

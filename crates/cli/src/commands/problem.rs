@@ -6,7 +6,7 @@ use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, Subcommand};
 use folkmoot_client::{Client, Error, ErrorKind};
 use folkmoot_diagnosis::{Cluster, Verdict};
-use folkmoot_oncall::problems::{Problem, ProblemKind, ProblemScan, or_unchecked, with_cluster};
+use folkmoot_oncall::problems::{Coverage, Problem, ProblemKind, StoreScan, or_unchecked, with_cluster};
 use folkmoot_oncall::{Scope, Subject, SubjectKind, notes};
 use serde_json::json;
 use similar::{Algorithm, capture_diff_slices, diff_ratio};
@@ -17,7 +17,7 @@ use crate::failure::{Failure, Result};
 use crate::output::{list, note, plain};
 use crate::units::parse_duration;
 
-const TITLES: [&str; 5] = ["SUBJECT", "PROBLEM", "SINCE", "CAUSE", "COMMAND"];
+const TITLES: [&str; 6] = ["ENVIRONMENT", "SUBJECT", "PROBLEM", "SINCE", "CAUSE", "COMMAND"];
 /// Similarity, from 0 to 1, at which a word is taken for a misspelled kind. `clock` stays below it.
 const MISSPELLING_SIMILARITY: f32 = 0.9;
 /// Most rounds for the read of a large registry. Each takes up to `--command-timeout`.
@@ -45,11 +45,12 @@ pub struct ProblemArgs {
 enum ProblemCommand {
     /// List the problems, the most urgent first, each with a command that shows more
     ///
-    /// Exits with 3 if it lists a problem that is not dismissed.
+    /// Covers all environments that you may read, unless you select one. Exits with 3 if it lists a problem that is not dismissed.
     #[command(after_help = "\
 Examples:
   folkmoot problems
-  folkmoot problems prod/payments                  of one service
+  folkmoot problems --environment prod             of one environment, and of the cluster
+  folkmoot problems payments                       of one service
   folkmoot problems host:                          of all hosts
   folkmoot problems job: --all                     of all jobs
   folkmoot problems -w json | jq -r '.[].next_step'")]
@@ -85,8 +86,8 @@ struct Selection {
 
 /// Set the time for which a state must last to become a problem
 ///
-/// The threshold of a subject precedes the one for all subjects. For service-flapping, it is the time in
-/// which failures are counted.
+/// The threshold of a subject precedes the one for all subjects. Each environment has its own. For
+/// service-flapping, it is the time in which failures are counted.
 #[derive(Args)]
 #[command(after_help = "\
 Examples:
@@ -154,10 +155,12 @@ impl ProblemArgs {
             (Err(error), ProblemCommand::List { .. }) => {
                 let problems =
                     or_unchecked("Cannot log in, which needs a majority of the members", Err(error))?;
-                return print_list(context, problems, None, false, false);
+                return print_list(context, problems, None, false, "");
             }
-            (store, _) => store?.namespace(&self.key_prefix),
+            (store, _) => store?,
         };
+        let own_keys = store.namespace(&self.key_prefix);
+        let search = |coverage| Search { context, store: &store, key_prefix: &self.key_prefix, coverage };
 
         match self.command {
             ProblemCommand::List { subject, all } => {
@@ -166,88 +169,118 @@ impl ProblemArgs {
                     let members = super::inspect::all_members(context).await;
                     members.map(Cluster::new).map_err(|failure| failure.describe())
                 };
-                let applications = Box::pin(scan_in_rounds(context, &store, subject.as_deref()));
+                let mut is_limited = false;
+                let applications = Box::pin(async {
+                    let (problems, scope) = search(Coverage::All).run(subject.as_deref()).await?;
+                    is_limited = scope.below(&self.key_prefix) != Scope::all();
+                    Ok(problems)
+                });
                 let problems = with_cluster(&store, deadline, query_members, applications).await?;
-                // After an outage, the list says so, and the store would not respond.
-                let is_checked = problems.iter().all(|problem| problem.kind != ProblemKind::Unchecked);
-                let is_limited =
-                    is_checked && Scope::of(&store).await.is_ok_and(|scope| scope != Scope::all());
-                print_list(context, problems, subject.as_deref(), all, is_limited)
+
+                let limit = if is_limited { ", among the applications that this user may read" } else { "" };
+                let extent = format!("{}{limit}", in_environment(&store));
+                print_list(context, problems, subject.as_deref(), all, &extent)
             }
             ProblemCommand::Dismiss(selection) => {
-                let problems = scan_in_rounds(context, &store, Some(&selection.subject)).await?;
+                let (problems, _) = search(Coverage::Own).run(Some(&selection.subject)).await?;
                 for problem in selection.select(problems)? {
-                    notes::dismiss(&store, &problem).await?;
+                    notes::dismiss(&own_keys, &problem).await?;
                     print_change(context, &Problem { is_dismissed: true, ..problem })?;
                 }
                 Ok(())
             }
             ProblemCommand::Restore(selection) => {
-                let problems = scan_in_rounds(context, &store, Some(&selection.subject)).await?;
+                let (problems, _) = search(Coverage::Own).run(Some(&selection.subject)).await?;
                 for problem in selection.select(problems)? {
-                    notes::restore(&store, &problem).await?;
+                    notes::restore(&own_keys, &problem).await?;
                     print_change(context, &Problem { is_dismissed: false, ..problem })?;
                 }
                 Ok(())
             }
-            ProblemCommand::Threshold(args) => args.run(context, &store).await,
+            ProblemCommand::Threshold(args) => args.run(context, &own_keys).await,
         }
     }
 }
 
 /// Returns the problems that the user may see, also the dismissed ones. Ends at `deadline`.
 pub(super) async fn scan_problems(store: &Client, deadline: Instant) -> Result<Vec<Problem>> {
-    Ok(new_scan(store, deadline).await?.problems_until(deadline).await?)
+    let scope = scope_until(store, deadline).await?;
+    Ok(StoreScan::new(store.clone(), scope, Coverage::All).problems_until(deadline).await?)
 }
 
-async fn new_scan(store: &Client, deadline: Instant) -> folkmoot_client::Result<ProblemScan> {
+/// Requests the keys that the user may read. Ends at `deadline`.
+pub(super) async fn scope_until(store: &Client, deadline: Instant) -> folkmoot_client::Result<Scope> {
     let scope = tokio::time::timeout_at(deadline, Scope::of(store)).await;
-    let scope = scope
-        .map_err(|_| Error::new(ErrorKind::DeadlineExceeded, "no response from the store in time"))??;
-    Ok(ProblemScan::new(store.clone(), scope))
+    scope.map_err(|_| Error::new(ErrorKind::DeadlineExceeded, "no response from the store in time"))?
 }
 
-/// As [`scan_problems`], but continues while the read of a large registry makes progress. The problems of other
-/// subjects than `selector` may be missing.
-async fn scan_in_rounds(
-    context: &Context,
-    store: &Client,
-    selector: Option<&str>,
-) -> folkmoot_client::Result<Vec<Problem>> {
-    let next_deadline = || Instant::now() + context.connect.command_timeout;
-    let deadline = next_deadline();
-    let mut scan = new_scan(store, deadline).await?;
-    if let Some(services) = selector.and_then(selected_services) {
-        scan = scan.only_services(&services);
-    }
+/// Returns ` in environment NAME`, or nothing if the client has none.
+pub(super) fn in_environment(store: &Client) -> String {
+    store.environment().map(|name| format!(" in environment {name}")).unwrap_or_default()
+}
 
-    let mut problems = scan.problems_until(deadline).await?;
-    if scan.is_reading() {
-        note("still reading a large registry; folkmoot problems NAMESPACE/SERVICE reads only one service");
-    }
-    for _ in 1..ROUNDS_MAX {
-        if !scan.is_reading() {
-            break;
+/// The place in which a command looks for problems.
+struct Search<'a> {
+    context: &'a Context,
+    store: &'a Client,
+    key_prefix: &'a str,
+    coverage: Coverage,
+}
+
+impl Search<'_> {
+    /// As [`scan_problems`], but continues while a long read makes progress, and also returns the user's scope. The
+    /// problems of other subjects than `selector` may be missing.
+    async fn run(self, selector: Option<&str>) -> folkmoot_client::Result<(Vec<Problem>, Scope)> {
+        let Self { context, store, key_prefix, coverage } = self;
+        let next_deadline = || Instant::now() + context.connect.command_timeout;
+        let deadline = next_deadline();
+        let scope = scope_until(store, deadline).await?;
+        let mut scan = StoreScan::new(store.clone(), scope.clone(), coverage).with_key_prefix(key_prefix);
+        if let Some(services) = selector.and_then(selected_services) {
+            scan = scan.only_services(services);
         }
-        problems = scan.problems_until(next_deadline()).await?;
-    }
 
-    // Someone who asks about a service gets its outage, even if a host has caused it.
-    if let Some(selector) = selector {
-        let others = problems.iter_mut().filter(|problem| !problem.subject.is_selected_by(selector));
-        let effects: Vec<_> = others.flat_map(|problem| std::mem::take(&mut problem.effects)).collect();
-        problems.extend(effects);
-        problems.sort_by_key(|problem| (problem.is_dismissed, problem.kind));
-
-        let may_be_meant = |problem: &Problem| {
-            problem.kind == ProblemKind::Unchecked || problem.subject.is_selected_by(selector)
-        };
-        if !problems.iter().any(may_be_meant) && !scan.knows(selector).await? {
-            let text = "no such subject, or this user may not read it; folkmoot problems lists those of all subjects";
-            return Err(Error::new(ErrorKind::NotFound, format!("{text} subject={selector:?}")));
+        let mut problems = scan.problems_until(deadline).await?;
+        if scan.is_reading() {
+            note(
+                "still reading a large registry or many environments; folkmoot problems NAMESPACE/SERVICE reads only one service",
+            );
         }
+        for _ in 1..ROUNDS_MAX {
+            if !scan.is_reading() {
+                break;
+            }
+            problems = scan.problems_until(next_deadline()).await?;
+        }
+
+        // Someone who asks about a service gets its outage, even if a host has caused it.
+        if let Some(selector) = selector {
+            let others = problems.iter_mut().filter(|problem| !problem.subject.is_selected_by(selector));
+            let effects: Vec<_> = others.flat_map(|problem| std::mem::take(&mut problem.effects)).collect();
+            problems.extend(effects);
+            problems.sort_by_key(|problem| (problem.is_dismissed, problem.kind));
+
+            let may_be_meant = |problem: &Problem| {
+                problem.kind == ProblemKind::Unchecked || problem.subject.is_selected_by(selector)
+            };
+            if !problems.iter().any(may_be_meant) && !scan.knows(selector).await? {
+                let text = match coverage {
+                    Coverage::Own if store.environment().is_none() => {
+                        "no such subject outside environments, or this user may not read it; select its environment with --environment"
+                    }
+                    _ => {
+                        "no such subject, or this user may not read it; folkmoot problems lists those of all subjects"
+                    }
+                };
+                let environment = store.environment_field();
+                return Err(Error::new(
+                    ErrorKind::NotFound,
+                    format!("{text} subject={selector:?}{environment}"),
+                ));
+            }
+        }
+        Ok((problems, scope))
     }
-    Ok(problems)
 }
 
 /// Returns the services and hosts that a selector names; `None` if they may be in any namespace.
@@ -264,12 +297,13 @@ fn selected_services(selector: &str) -> Option<Vec<Subject>> {
     Some(vec![Subject::service(namespace, name), Subject::host(namespace, name)])
 }
 
+/// Prints the list. `extent` ends the sentence that says that it is empty.
 fn print_list(
     context: &Context,
     mut problems: Vec<Problem>,
     selector: Option<&str>,
     all: bool,
-    is_limited: bool,
+    extent: &str,
 ) -> Result<()> {
     // The part that could not be checked may contain the selected subject.
     problems.retain(|problem| {
@@ -282,13 +316,13 @@ fn print_list(
         note(&format!("dismissed problems are hidden, --all shows them count={hidden}"));
     } else if problems.is_empty() {
         let subjects = selector.map(|text| format!(" of {text:?}")).unwrap_or_default();
-        let limit = if is_limited { ", among the applications that this user may read" } else { "" };
-        note(&format!("no problems{subjects}{limit}"));
+        note(&format!("no problems{subjects}{extent}"));
     }
 
     let row = |problem: &Problem| {
         let mark = if problem.is_dismissed { " (dismissed)" } else { "" };
         [
+            problem.environment.clone(),
             problem.subject.to_string(),
             format!("{}{mark}", problem.kind.name()),
             list::time(problem.since_ms),
@@ -296,7 +330,13 @@ fn print_list(
             problem.command.clone(),
         ]
     };
-    context.printer.print_list(TITLES, problems.iter().map(row), || json!(problems))?;
+    let rows = problems.iter().map(row);
+    if problems.iter().any(|problem| !problem.environment.is_empty()) {
+        context.printer.print_list(TITLES, rows, || json!(problems))?;
+    } else {
+        let [_, titles @ ..] = TITLES;
+        context.printer.print_list(titles, rows.map(|[_, cells @ ..]| cells), || json!(problems))?;
+    }
 
     if problems.iter().any(|problem| !problem.is_dismissed) {
         return Err(Failure::silent(Verdict::Degraded.exit_code()));
@@ -306,7 +346,7 @@ fn print_list(
 
 fn print_change(context: &Context, problem: &Problem) -> Result<()> {
     let change = if problem.is_dismissed { "dismissed" } else { "restored" };
-    let line = format!("Problem {} of {} {change}", problem.kind.name(), problem.subject);
+    let line = format!("Problem {} of {} {change}", problem.kind.name(), problem.full_subject());
     context.printer.print(|| plain::lines([list::printable(&line)]), || json!(problem))
 }
 
@@ -343,7 +383,7 @@ impl ThresholdArgs {
 
         let target = subject.as_ref().map_or_else(|| "all subjects".to_owned(), Subject::to_string);
         let change = if threshold.is_some() { "set" } else { "removed" };
-        let line = format!("Threshold of {} for {target} {change}", kind.name());
+        let line = format!("Threshold of {} for {target}{} {change}", kind.name(), in_environment(store));
         let threshold_ms =
             threshold.map(|threshold| u64::try_from(threshold.as_millis()).unwrap_or(u64::MAX));
         let document = || json!({ "kind": kind, "subject": subject, "threshold_ms": threshold_ms });

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use folkmoot_oncall::problems::QueueDepth;
+use folkmoot_oncall::problems::{QueueDepth, StoreScan};
 use folkmoot_server::config::problems::WorkMetrics;
 
 use super::is_fit_for_label;
@@ -12,9 +12,49 @@ use super::is_fit_for_label;
 const OTHERS: &str = "";
 /// Estimated memory for a job, without its name.
 const JOB_BYTES: usize = 96;
+/// Most queues, jobs or links with a series of their own, in all environments together.
+const NAMED_IN_ENVIRONMENTS_MAX: usize = 4000;
 
-/// Turns the rounds of a scan into series.
-pub struct WorkMeter {
+/// The meter of each environment.
+pub struct WorkMeters {
+    named_max: usize,
+    meters: BTreeMap<String, WorkMeter>,
+}
+
+impl WorkMeters {
+    pub fn new(named_max: usize) -> Self {
+        Self { named_max, meters: BTreeMap::new() }
+    }
+
+    /// Returns the series after a round, by environment.
+    pub fn measure(&mut self, scan: &mut StoreScan) -> BTreeMap<String, WorkMetrics> {
+        let share = self.named_max.min(NAMED_IN_ENVIRONMENTS_MAX / scan.scans_mut().count().max(1));
+        let mut former = std::mem::take(&mut self.meters);
+        let mut series = BTreeMap::new();
+
+        for scan in scan.scans_mut() {
+            let (queues, totals, lags) = (scan.queue_depths(), scan.skipped_ticks(), scan.link_lags());
+            let name = scan.environment().to_owned();
+            if !name.is_empty() && queues.is_empty() && totals.is_empty() && lags.is_empty() {
+                continue;
+            }
+
+            let mut meter = former.remove(&name).unwrap_or_else(|| WorkMeter::new(0));
+            meter.named_max = if name.is_empty() { self.named_max } else { share };
+            series.insert(name.clone(), meter.measure(queues, totals, lags));
+            self.meters.insert(name, meter);
+        }
+        series
+    }
+
+    /// Estimates the memory that the meters hold between rounds.
+    pub fn bytes_held(&self) -> usize {
+        self.meters.values().map(WorkMeter::bytes_held).sum()
+    }
+}
+
+/// Turns the rounds of one environment's scan into series.
+struct WorkMeter {
     /// Most queues, and most jobs, that get a series of their own.
     named_max: usize,
     /// The stored total of each job in the previous round.

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use folkmoot_client::environments::{self, prefix_of};
 use folkmoot_client::permissions::{self, RecipePermission};
 use folkmoot_client::{Access, Client, ErrorKind, Get, Keys, Permission};
 use folkmoot_proto::etcdserverpb::{AuthRoleRevokePermissionRequest, AuthenticateRequest};
@@ -15,6 +16,7 @@ use super::Nothing;
 use crate::caller::{Caller, Login};
 use crate::error::{Error, Result};
 use crate::key::{Key, Range};
+use crate::scan::Readable;
 
 const ROOT: &str = "root";
 const CONCURRENT_READS: usize = 16;
@@ -28,7 +30,7 @@ pub struct Credentials {
 /// Exchanges a name and a password for a login; `None` if authentication is disabled.
 pub async fn log_in(caller: &Caller, Credentials { user, password }: Credentials) -> Result<Option<Login>> {
     let request = AuthenticateRequest { name: user.clone(), password };
-    let store = caller.store()?;
+    let store = caller.cluster()?;
     let token = match store.messages().authenticate(request).await {
         Ok(response) => response.token,
         Err(error) if error.message().ends_with("authentication is not enabled") => return Ok(None),
@@ -48,7 +50,7 @@ pub async fn log_in(caller: &Caller, Credentials { user, password }: Credentials
 
 /// Fails with `AuthFailed` unless the store accepts the caller's login, or needs none. Works without a quorum.
 pub async fn check_login(caller: &Caller) -> Result<()> {
-    let store = caller.store()?;
+    let store = caller.cluster()?;
     let response = match caller.identity.login {
         // This needs no permission, so it adds no denial to the audit log.
         Some(_) => store.txn().commit().await.map(drop),
@@ -78,12 +80,16 @@ async fn of_role(store: &Client, role: String) -> folkmoot_client::Result<(Strin
     Ok((role, permissions))
 }
 
-/// Returns the caller and its permissions, so that the pages offer only actions that can succeed.
+/// Returns the caller and its permissions, so that the pages offer only actions that can succeed. `readable` and
+/// `writable` are keys of the page's environment, and `readable_environments` are keys of the cluster.
 pub async fn session(caller: &Caller, _: Nothing) -> Result<Value> {
+    let prefix = prefix_of(&caller.identity.environment)?;
+
     // The permissions start as those of `root`, and are narrowed once the roles are known.
     let is_read_only = caller.shared.config.is_read_only;
     let mut session = json!({
         "user": null, "is_root": true, "is_read_only": is_read_only, "readable": null, "writable": null,
+        "readable_environments": null,
     });
 
     let refusal = match check_login(&caller.anonymous()).await {
@@ -96,7 +102,7 @@ pub async fn session(caller: &Caller, _: Nothing) -> Result<Value> {
     let Some(Login { user, .. }) = &caller.identity.login else { return Err(refusal) };
     session["user"] = json!(user);
 
-    let roles = match permissions(&caller.store()?, user).await {
+    let roles = match permissions(&caller.cluster()?, user).await {
         Ok(roles) if roles.contains_key(ROOT) => return Ok(session),
         Ok(roles) => roles,
         Err(error) if error.kind() == ErrorKind::AuthFailed => return Err(error.into()),
@@ -109,8 +115,10 @@ pub async fn session(caller: &Caller, _: Nothing) -> Result<Value> {
     };
 
     session["is_root"] = json!(false);
-    session["readable"] = json!(granted_ranges(&roles, Access::Read));
-    session["writable"] = json!(granted_ranges(&roles, Access::Write));
+    let readable = Readable(Some(granted_ranges(&roles, Access::Read)));
+    session["readable"] = json!(readable.below(&prefix));
+    session["writable"] = json!(Readable(Some(granted_ranges(&roles, Access::Write))).below(&prefix));
+    session["readable_environments"] = json!(readable.within(environments::PREFIX.as_bytes()));
     Ok(session)
 }
 
@@ -144,7 +152,7 @@ pub struct List {
 
 /// Returns the users with their roles, the roles with their permissions, and the API tokens.
 pub async fn list(caller: &Caller, List { only }: List) -> Result<Value> {
-    let store = &caller.store()?;
+    let store = &caller.cluster()?;
     let tokens = if only.is_none() { api_tokens(store).await? } else { Vec::new() };
     let (roles, users) = match only {
         Some(user) => (store.auth().user_roles(&user).await?, vec![user]),
@@ -196,7 +204,7 @@ pub struct Explain {
 /// Returns the permissions of a user that cover a key.
 pub async fn explain(caller: &Caller, Explain { user, key }: Explain) -> Result<Vec<Value>> {
     let mut reasons = Vec::new();
-    for (role, granted) in permissions(&caller.store()?, &user).await? {
+    for (role, granted) in permissions(&caller.cluster()?, &user).await? {
         for permission in &granted {
             if Range::of_permission(permission).contains(&key) {
                 reasons.push(json!({ "role": role, "permission": describe(permission) }));
@@ -232,11 +240,12 @@ pub struct NewToken {
 /// Creates an API token, and returns its secret.
 pub async fn create_token(caller: &Caller, NewToken { name, role, days }: NewToken) -> Result<String> {
     let ttl = Duration::from_secs(24 * 60 * 60) * days;
-    Ok(caller.store()?.logins().create_token(&name, vec![role], ttl).await?.secret)
+    Ok(caller.cluster()?.logins().create_token(&name, vec![role], ttl).await?.secret)
 }
 
+/// Changes a user or a role. A recipe is permitted in the page's environment, and keys are those of the cluster.
 pub async fn change(caller: &Caller, change: Change) -> Result<()> {
-    let store = caller.store()?;
+    let store = caller.cluster()?;
     let auth = store.auth();
 
     let result = match change {
@@ -256,6 +265,7 @@ pub async fn change(caller: &Caller, change: Change) -> Result<()> {
             auth.role_grant(&role, keys, access).await
         }
         Change::Permit { role, right, name, key_prefix } => {
+            let key_prefix = prefix_of(&caller.identity.environment)? + &key_prefix;
             permissions::permit(&store, &role, &[(right, name)], &key_prefix).await.map(drop)
         }
         Change::RevokeToken { name } => store.logins().revoke_token(&name).await,

@@ -77,7 +77,7 @@ async fn reach_member(caller: &Caller, member: &Member, configured: &[Result<Rea
 
 /// Requests the status of all members. Works without a leader.
 async fn members(caller: &Caller) -> Result<Vec<(Member, Result<Reached>)>> {
-    let store = caller.store()?;
+    let store = caller.cluster()?;
     let mut members = store.messages().member_list(MemberListRequest { linearizable: false }).await?.members;
     // A member has no name until it has started. Those come last.
     members.sort_by_key(|member| (member.name.is_empty(), member.name.clone()));
@@ -148,7 +148,7 @@ fn describe(report: &MemberReport) -> Value {
 
 /// Succeeds if the cluster has a quorum, and the console can reach it.
 pub async fn ping(caller: &Caller, _: Nothing) -> Result<()> {
-    let store = caller.store()?;
+    let store = caller.cluster()?;
     let messages = store.messages();
     match tokio::time::timeout(
         CONNECT_TIMEOUT,
@@ -216,7 +216,7 @@ pub enum Change {
 }
 
 pub async fn change(caller: &Caller, change: Change) -> Result<()> {
-    let store = caller.store()?;
+    let store = caller.cluster()?;
     let parse = |id: String| {
         u64::from_str_radix(&id, 16).map_err(|_| Error::invalid("member id must be hexadecimal"))
     };

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use folkmoot_client::{Client, Compare, Contender, ErrorKind, Is, LockStatus};
+use folkmoot_client::{Client, Compare, Contender, ErrorKind, Is, LockStatus, environments};
 use folkmoot_oncall::instance::holder_of;
 use futures_util::{StreamExt as _, stream};
 use serde::Deserialize;
@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use super::short;
 use crate::caller::Caller;
 use crate::error::{Error, Result};
-use crate::key::{Key, Range};
+use crate::key::Key;
 use crate::scan::Readable;
 use crate::secret::is_secret;
 
@@ -35,7 +35,7 @@ pub struct List {
 /// Returns the locks below a prefix, and whether the list was cut short.
 pub async fn list(caller: &Caller, List { prefix, each_partition, readable }: List) -> Result<Value> {
     let store = caller.store()?;
-    let ranges = readable.within(prefix.as_bytes()).iter().map(Range::keys).collect();
+    let ranges = readable.scope().without(environments::PREFIX).within(&prefix);
 
     // One row beyond the limit shows that the list is cut.
     let limit = LOCKS_MAX + 1;

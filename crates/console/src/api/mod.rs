@@ -4,6 +4,7 @@
 mod access;
 mod cluster;
 mod config;
+mod environments;
 mod events;
 mod instances;
 mod jobs;
@@ -93,6 +94,7 @@ calls! {
     Change Worker config::publish;
     Change Worker config::conclude;
     Change Worker config::delete;
+    Read Data environments::list;
     Read Data events::list;
     Read Data instances::get;
     Read Data jobs::list;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use folkmoot_client::CATALOG_PREFIX;
-use folkmoot_oncall::problems::{Problem, ProblemKind, ProblemScan, Severity, with_cluster};
+use folkmoot_oncall::problems::{Coverage, Problem, ProblemKind, Severity, StoreScan, merge, with_cluster};
 use folkmoot_oncall::{Scope, Subject, notes};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -15,7 +15,9 @@ use crate::large_registry::SCAN_TIMEOUT;
 use crate::scan::Readable;
 
 const PROBLEMS_MAX: usize = 2000;
-/// Together with [`SCAN_TIMEOUT`], this stays below the timeout of a call.
+/// Least time for the environments, after a large registry outside them has been read.
+const ENVIRONMENTS_TIME_MIN: Duration = Duration::from_secs(3);
+/// Together with that and [`SCAN_TIMEOUT`], this stays below the timeout of a call.
 const CLUSTER_TIMEOUT: Duration = Duration::from_secs(6);
 
 #[derive(Deserialize)]
@@ -36,28 +38,38 @@ pub struct Problems {
 }
 
 /// Returns the problems of the subjects whose keys lie below a prefix, the most urgent first. So the page of one
-/// service does not read all the others.
+/// service does not read all the others. Outside environments, the whole list includes those of all environments.
 pub async fn list(caller: &Caller, List { prefix, without_services, readable }: List) -> Result<Problems> {
     // The index holds the names of the recipes and the notes of operators, of which some apply to all subjects.
     let mut ranges = readable.within(CATALOG_PREFIX.as_bytes());
     ranges.extend(readable.within(prefix.as_bytes()));
     let scope = Scope::from_ranges(Range::union(ranges).iter().map(Range::keys));
 
+    let is_whole_list = prefix.is_empty() && !without_services;
+    let coverage = if is_whole_list { Coverage::All } else { Coverage::Own };
+
     let store = caller.store()?;
     let mut is_loading = false;
     let applications = async {
         let deadline = Instant::now() + SCAN_TIMEOUT;
+        let scan = |coverage| StoreScan::new(store.clone(), scope.clone(), coverage);
         if without_services {
-            ProblemScan::new(store.clone(), scope).only_services(&[]).problems_until(deadline).await
-        } else if let Some((problems, services)) = caller.shared.large_registry.scan(&store, &scope).await? {
-            is_loading = services.is_reading();
-            Ok(problems)
-        } else {
-            ProblemScan::new(store.clone(), scope).problems_until(deadline).await
+            return scan(coverage).only_services(Vec::new()).problems_until(deadline).await;
         }
+        let Some((own, services)) = caller.shared.large_registry.scan(&store, &scope).await? else {
+            return scan(coverage).problems_until(deadline).await;
+        };
+
+        is_loading = services.is_reading();
+        drop(services);
+        if !is_whole_list || store.environment().is_some() {
+            return Ok(own);
+        }
+        let deadline = deadline.max(Instant::now() + ENVIRONMENTS_TIME_MIN);
+        let others = scan(Coverage::Environments).problems_until(deadline).await?;
+        Ok(merge(own.iter().chain(&others)))
     };
 
-    let is_whole_list = prefix.is_empty() && !without_services;
     let mut problems = if is_whole_list {
         let query_members = async { super::cluster::facts(caller).await.map_err(|error| error.message) };
         with_cluster(&store, Instant::now() + CLUSTER_TIMEOUT, query_members, Box::pin(applications)).await?

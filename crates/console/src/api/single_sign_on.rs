@@ -56,7 +56,7 @@ pub async fn names(caller: &Caller) -> Result<Vec<String>> {
 async fn issuers(caller: &Caller, arguments: &[u8]) -> Result<Vec<Issuer>> {
     let _permit = admit(caller, Class::Small, Effect::Read, arguments).await?;
     let caller = caller.anonymous();
-    match limit_reads(READ_BYTES_MAX, caller.store()?.logins().issuers()).await {
+    match limit_reads(READ_BYTES_MAX, caller.cluster()?.logins().issuers()).await {
         Err(error) if error.kind() == ErrorKind::FailedPrecondition => Ok(Vec::new()),
         issuers => Ok(issuers?),
     }
@@ -213,7 +213,7 @@ async fn end_in_store(caller: &Caller) -> Result<()> {
     }
 
     let _permit = admit(caller, Class::Login, Effect::Read, b"").await?;
-    match caller.store()?.logins().log_out().await {
+    match caller.cluster()?.logins().log_out().await {
         // The login has ended already.
         Err(error) if error.kind() == ErrorKind::AuthFailed => Ok(()),
         // etcd has no logout, and nothing ends a signed token.

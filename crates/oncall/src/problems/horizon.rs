@@ -62,11 +62,11 @@ impl Horizon {
         self.revision
     }
 
-    /// Reads the compacted revision and its time. The caller must have permission to read `keys`.
-    pub async fn refresh(&mut self, client: &Client, keys: &Keys) -> Result<()> {
-        let revision = match client.compact_revision().await {
-            Err(error) if error.is_unsupported_by_store() => 0,
-            revision => revision?,
+    /// Reads the compacted revision, unless it's `known`, and its time. The caller must have permission to read `keys`.
+    pub async fn refresh(&mut self, client: &Client, keys: &Keys, known: Option<i64>) -> Result<()> {
+        let revision = match known {
+            Some(revision) => revision,
+            None => compact_revision(client).await?,
         };
         if revision == self.revision {
             return Ok(());
@@ -125,6 +125,14 @@ impl Horizon {
             .keys()
             .map(|(_, subject)| START_BYTES + subject.namespace.len() + subject.name.len())
             .sum()
+    }
+}
+
+/// Requests the compacted revision; 0 if the history is complete, and on etcd.
+pub(super) async fn compact_revision(client: &Client) -> Result<i64> {
+    match client.compact_revision().await {
+        Err(error) if error.is_unsupported_by_store() => Ok(0),
+        revision => revision,
     }
 }
 

@@ -454,6 +454,7 @@ mod tests {
             revision: 0,
             compact_revision: 0,
             is_unchanged: true,
+            quiet_since: 0,
             recipes: &[("j".to_owned(), RecipeKind::Job)],
         };
         // A healthy job needs no request, so only the evaluation can suspend the round.

@@ -1,7 +1,8 @@
 //! The list of problems.
 //!
 //! A [`ProblemScan`] runs in rounds. Each round reads the index of recipes, and then lets each source read its keys and
-//! evaluate them. A source keeps its facts between rounds, and evaluates them without I/O.
+//! evaluate them. A source keeps its facts between rounds, and evaluates them without I/O. A [`StoreScan`] has one such
+//! scan for each environment.
 //!
 //! Invariants:
 //! - A round at an unchanged revision sends a few requests, and looks up only what has newly passed a threshold.
@@ -34,16 +35,18 @@ mod releases;
 mod roles;
 mod services;
 mod shards;
+mod store;
 mod tracked;
 
 pub use crate::problem::{Problem, ProblemKind, Severity, Shortage};
 pub use cluster::{or_unchecked, with_cluster};
 pub use queues::QueueDepth;
 pub use services::Services;
+pub use store::{Coverage, StoreScan, merge};
 
 /// The prefixes that a scan begins with.
 pub const ROOTS: [&str; 4] = [CATALOG_PREFIX, folkmoot_link::LINKS_PREFIX, "config/", "services/"];
-/// Longest round of [`ProblemScan::problems`].
+/// Longest round of [`StoreScan::problems`].
 const ROUND_TIME_MAX: Duration = Duration::from_secs(20);
 /// Part of a round's remaining time that a source may spend on the recent history.
 const HISTORY_TIME_SHARE: f64 = 0.6;
@@ -67,14 +70,30 @@ struct Round<'a> {
     revision: i64,
     /// The history before this revision is gone; 0 if it is complete, and on etcd. See [`horizon`].
     compact_revision: i64,
-    /// Whether the previous round was complete and had this revision. A source then evaluates its facts again, and
-    /// reads nothing.
+    /// Whether the previous round was complete, and no key has changed since. A source then evaluates its facts again,
+    /// and reads nothing.
     is_unchanged: bool,
+    /// No key of the scan has changed after this revision, up to that of the round.
+    quiet_since: i64,
     /// The recipes of the index whose keys the caller may read.
     recipes: &'a [(String, RecipeKind)],
 }
 
+/// What the scans of all environments would otherwise request one by one.
+#[derive(Clone, Copy)]
+struct Head {
+    revision: i64,
+    compact_revision: i64,
+    /// As [`Round::quiet_since`].
+    quiet_since: i64,
+}
+
 impl Round<'_> {
+    /// Returns whether facts that were read at `revision` still hold.
+    fn is_quiet_since(&self, revision: i64) -> bool {
+        (self.quiet_since..=self.revision).contains(&revision)
+    }
+
     /// Returns whether the change at `revision` is not compacted. A scan forgets a crash that is, and then relies on
     /// its [note](open), so that all scans agree.
     fn has_history_of(&self, revision: i64) -> bool {
@@ -94,7 +113,7 @@ impl Round<'_> {
     }
 }
 
-/// Finds the problems in a store. It keeps what it has read, so that a repeated call costs little.
+/// Finds the problems in the environment of its client. It keeps what it has read, so that a repeated call costs little.
 pub struct ProblemScan {
     client: Client,
     scope: Scope,
@@ -189,11 +208,6 @@ impl ProblemScan {
         self.services.is_reading()
     }
 
-    /// As [`ProblemScan::problems_until`], within 20 s.
-    pub async fn problems(&mut self) -> Result<Vec<Problem>> {
-        self.problems_until(Instant::now() + ROUND_TIME_MAX).await
-    }
-
     /// Returns the problems, the most urgent first, and the dismissed ones last. There are at most 1,000 of each kind.
     ///
     /// A source that has not finished at `deadline` becomes a problem of the kind [`ProblemKind::Unchecked`].
@@ -201,8 +215,12 @@ impl ProblemScan {
     /// # Errors
     /// Fails only if the store is unreachable, or rejects the login.
     pub async fn problems_until(&mut self, deadline: Instant) -> Result<Vec<Problem>> {
+        self.problems_at(None, deadline).await
+    }
+
+    async fn problems_at(&mut self, head: Option<Head>, deadline: Instant) -> Result<Vec<Problem>> {
         let mut services = std::mem::take(&mut self.services);
-        let outcome = self.problems_with(&mut services, deadline).await;
+        let outcome = self.list(&mut services, head, deadline).await;
         self.services = services;
         outcome
     }
@@ -217,12 +235,32 @@ impl ProblemScan {
         services: &mut Services,
         deadline: Instant,
     ) -> Result<Vec<Problem>> {
-        let outcome = self.run_round(services, deadline).await;
+        self.list(services, None, deadline).await
+    }
+
+    async fn list(
+        &mut self,
+        services: &mut Services,
+        head: Option<Head>,
+        deadline: Instant,
+    ) -> Result<Vec<Problem>> {
+        let outcome = self.run_round(services, head, deadline).await;
         if outcome.as_ref().is_err_and(|error| error.kind() == ErrorKind::ClusterReset) {
             self.cache = Cache::default();
             *services = Services::default();
         }
-        outcome
+        Ok(outcome?.into_iter().map(|problem| problem.in_environment(self.environment())).collect())
+    }
+
+    /// Returns the environment that it checks; empty for the keys outside environments.
+    pub fn environment(&self) -> &str {
+        self.client.environment().unwrap_or_default()
+    }
+
+    /// Frees all that it has read.
+    fn forget(&mut self) {
+        self.cache = Cache::default();
+        self.services = Services::default();
     }
 
     /// Returns the queues that the last round has read, sorted by name.
@@ -259,17 +297,25 @@ impl ProblemScan {
         parts.iter().sum()
     }
 
-    async fn run_round(&mut self, registry: &mut Services, deadline: Instant) -> Result<Vec<Problem>> {
+    async fn run_round(
+        &mut self,
+        registry: &mut Services,
+        head: Option<Head>,
+        deadline: Instant,
+    ) -> Result<Vec<Problem>> {
         let Self { client, scope, service_scope, cache, writes_notes, .. } = self;
-        let has_subjects = ROOTS.iter().any(|root| !scope.within(root).is_empty());
-        let Some(key) = scope.any_key().filter(|_| has_subjects) else {
+        let Some(key) = scope.any_key().filter(|_| has_subjects(scope)) else {
             let mut problem =
                 Problem::unchecked("Applications were not checked: this user may read none of them.");
             "Log in as another user, or grant this one a recipe.".clone_into(&mut problem.next_step);
             "folkmoot role permit --help".clone_into(&mut problem.command);
             return Ok(vec![problem]);
         };
-        let revision = match current_revision(client, &key, deadline).await {
+        let revision = match head {
+            Some(head) => Ok(head.revision),
+            None => current_revision(client, &key, deadline).await,
+        };
+        let revision = match revision {
             // On etcd, the scope of a certificate or a token is a guess.
             Err(error) if error.kind() == ErrorKind::PermissionDenied => {
                 let cause = format!("Applications were not checked: {}", error.message());
@@ -282,14 +328,16 @@ impl ProblemScan {
         if revision < cache.revision {
             *cache = Cache::default();
         }
-        let is_unchanged = cache.is_complete && cache.revision == revision;
+        let quiet_since = head.map_or(revision, |head| head.quiet_since);
+        let is_unchanged = cache.is_complete && cache.revision >= quiet_since;
         cache.revision = revision;
         // It stays false if this round is cancelled.
         cache.is_complete = false;
 
         // A compaction leaves the revision unchanged, so each round reads the horizon.
         let mut failures = Vec::new();
-        failures.extend(attempt("the history", deadline, cache.horizon.refresh(client, &key)).await?);
+        let horizon = cache.horizon.refresh(client, &key, head.map(|head| head.compact_revision));
+        failures.extend(attempt("the history", deadline, horizon).await?);
         if !is_unchanged {
             failures
                 .extend(attempt("the index of recipes", deadline, cache.index.refresh(client, scope)).await?);
@@ -308,6 +356,7 @@ impl ProblemScan {
             revision,
             compact_revision,
             is_unchanged,
+            quiet_since,
             recipes,
         };
         let service_round = Round { scope: service_scope, ..round };
@@ -352,6 +401,11 @@ impl ProblemScan {
         found.extend(failures);
         Ok(arrange(found, notes, now_ms))
     }
+}
+
+/// Returns whether a user with this scope may read any application.
+fn has_subjects(scope: &Scope) -> bool {
+    ROOTS.iter().any(|root| !scope.within(root).is_empty())
 }
 
 /// Requests the revision of the store, with a read of `key`.
@@ -410,16 +464,17 @@ fn arrange(mut found: Vec<Problem>, notes: &Notes, now_ms: i64) -> Vec<Problem> 
 
         let omitted = of_kind.count();
         if omitted > 0 {
-            list.push(Problem::unchecked(format!(
-                "{omitted} more problems of the kind {} are not listed.",
-                kind.name()
-            )));
+            list.push(not_listed(omitted, kind));
         }
     }
 
     // The sort is stable, so the subjects of one kind stay in order.
     list.sort_by_key(|problem| (problem.is_dismissed, problem.kind));
     services::fold_effects(list)
+}
+
+fn not_listed(count: usize, kind: ProblemKind) -> Problem {
+    Problem::unchecked(format!("{count} more problems of the kind {} are not listed.", kind.name()))
 }
 
 /// Returns a duration in milliseconds.

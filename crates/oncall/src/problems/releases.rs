@@ -15,7 +15,7 @@ use super::tracked::{
     visit_deletions,
 };
 use super::{Problem, ProblemKind, Round};
-use crate::problem::argument;
+use crate::problem::rebind_command;
 use crate::subject::{Subject, SubjectKind};
 
 const CONFIG_PREFIX: &str = "config/";
@@ -96,9 +96,11 @@ impl Releases {
     /// Lists the namespaces that the caller may read, unless no key of a configuration has changed.
     async fn list(&mut self, round: &Round<'_>) -> Result<()> {
         let ranges = round.scope.within(CONFIG_PREFIX);
-        let is_current = if self.names.is_empty() {
+        let is_current = if round.is_quiet_since(self.listed_revision) {
+            true
+        } else if self.names.is_empty() {
             // A read of an empty range costs less than a search in the history.
-            self.listed_revision == round.revision
+            false
         } else {
             let changed = changed_keys(round.client, &ranges, self.listed_revision, round.revision).await?;
             changed.is_some_and(|keys| keys.is_empty())
@@ -285,12 +287,11 @@ fn evaluate(
 }
 
 fn unbound_secrets(subject: &Subject, config: &ConfigState) -> Problem {
-    let name = argument(&subject.name);
     let condition = match config.rollout() {
         Some(_) => "After config abort, with the readers' key in FOLKMOOT_AGE_KEY_FILE",
         None => "With the readers' key in FOLKMOOT_AGE_KEY_FILE",
     };
-    let command = format!("folkmoot config recipients set {name} $(folkmoot config recipients get {name})");
+    let command = rebind_command("folkmoot", subject);
 
     let cause = "Readers refuse its secrets, which are from an earlier build, until `config recipients set`.";
     let problem = Problem::new(ProblemKind::SecretsUnbound, subject.clone(), config.revision(), None, cause);

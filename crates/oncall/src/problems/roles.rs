@@ -30,7 +30,9 @@ impl Roles {
         namespaces: &BTreeSet<String>,
         found: &mut Vec<Problem>,
     ) -> Result<()> {
-        if namespaces.is_empty() || *round.scope != Scope::all() {
+        // Those builds had no environments, each of which would read all roles again.
+        let is_in_environment = round.client.environment().is_some();
+        if is_in_environment || namespaces.is_empty() || *round.scope != Scope::all() {
             return Ok(());
         }
         match self.refresh(round.client).await {

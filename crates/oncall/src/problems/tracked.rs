@@ -103,6 +103,10 @@ impl<S: RecipeState + Default, H> Tracked<S, H> {
 
     /// Returns the names of the entries whose keys may have changed since the previous round.
     async fn changed_names(&self, round: &Round<'_>) -> Result<BTreeSet<String>> {
+        if round.is_quiet_since(self.revision) {
+            return Ok(BTreeSet::new());
+        }
+
         let prefixes = self.entries.iter().filter_map(|(name, entry)| Some((entry.subject.prefix()?, name)));
         let names: BTreeMap<_, _> = prefixes.collect();
         let ranges: Vec<_> = names.keys().map(Keys::prefix).collect();

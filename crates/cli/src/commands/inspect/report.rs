@@ -156,7 +156,8 @@ struct BusyClient<'a> {
 }
 
 fn lines_of_problem(problem: &Problem) -> Vec<String> {
-    let Problem { subject, cause, next_step, command, remedy, .. } = problem;
+    let Problem { cause, next_step, command, remedy, .. } = problem;
+    let subject = problem.full_subject();
     let since =
         problem.since_ms.map(|time_ms| format!(" since {}", list::time(Some(time_ms)))).unwrap_or_default();
     let mut lines = vec![

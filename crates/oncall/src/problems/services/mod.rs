@@ -93,8 +93,10 @@ impl Services {
 
         let is_costly = registry.cannot_follow() && registry.read_time > QUICK_READ_MAX;
         let age = self.updated_at.map_or(Duration::MAX, |time| time.elapsed());
-        if self.is_current && self.revision == round.revision {
+        if self.is_current && round.is_quiet_since(self.revision) {
             // The facts are only evaluated again.
+            self.revision = round.revision;
+            registry.skip_to(round.revision);
         } else if is_costly && age < registry.read_time * REST_FACTOR {
             registry.check_size()?;
             let seconds = age.as_secs();

@@ -129,6 +129,15 @@ impl Registry {
         }
     }
 
+    /// Moves on to `revision`, up to which no instance has changed.
+    pub fn skip_to(&mut self, revision: i64) {
+        if let Stage::Follow(cursor) = &mut self.stage
+            && cursor.revision <= revision
+        {
+            *cursor = (revision + 1).into();
+        }
+    }
+
     fn restart(&mut self, round: &Round<'_>) {
         *self = Self { pages: self.pages, ..Self::new(round, self.window) };
     }
