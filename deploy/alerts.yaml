@@ -396,48 +396,48 @@ groups:
       # below twice the range, or a problem that alternates between the severities may fire neither alert.
       - alert: FolkmootApplicationDown
         expr: >-
-          max by (job, subject_kind, subject) (max_over_time(folkmoot_problems{job="folkmoot",severity="critical",subject_kind!~"host|store"}[2m])) > 0
+          max by (job, environment, subject_kind, subject) (max_over_time(folkmoot_problems{job="folkmoot",severity="critical",subject_kind!~"host|store"}[2m])) > 0
         for: 3m
         labels:
           severity: critical
         annotations:
           summary: >-
-            {{ $labels.subject_kind }}{{ with $labels.subject }} {{ . }}{{ end }}:
-            {{ range printf `max by (kind) (max_over_time(folkmoot_problems{job=%q,subject_kind=%q,subject=%q,severity="critical"}[2m])) > 0` $labels.job $labels.subject_kind $labels.subject | query | sortByLabel "kind" }}{{ .Labels.kind }}, {{ end }}run folkmoot problems
+            {{ $labels.subject_kind }}{{ with $labels.subject }} {{ . }}{{ end }}{{ with $labels.environment }} in environment {{ . }}{{ end }}:
+            {{ range printf `max by (kind) (max_over_time(folkmoot_problems{job=%q,environment=%q,subject_kind=%q,subject=%q,severity="critical"}[2m])) > 0` $labels.job $labels.environment $labels.subject_kind $labels.subject | query | sortByLabel "kind" }}{{ .Labels.kind }}, {{ end }}run folkmoot problems{{ with $labels.environment }} --environment {{ . }}{{ end }}
           runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/reference/alerts.md#folkmootapplicationdown
       - alert: FolkmootApplicationProblem
         expr: >-
-          max by (job, subject_kind, subject) (max_over_time(folkmoot_problems{job="folkmoot",severity="warning",subject_kind!="store"}[2m])) > 0
+          max by (job, environment, subject_kind, subject) (max_over_time(folkmoot_problems{job="folkmoot",severity="warning",subject_kind!="store"}[2m])) > 0
         for: 3m
         labels:
           severity: warning
         annotations:
           summary: >-
-            {{ $labels.subject_kind }}{{ with $labels.subject }} {{ . }}{{ end }}:
-            {{ range printf `max by (kind) (max_over_time(folkmoot_problems{job=%q,subject_kind=%q,subject=%q,severity="warning"}[2m])) > 0` $labels.job $labels.subject_kind $labels.subject | query | sortByLabel "kind" }}{{ .Labels.kind }}, {{ end }}run folkmoot problems
+            {{ $labels.subject_kind }}{{ with $labels.subject }} {{ . }}{{ end }}{{ with $labels.environment }} in environment {{ . }}{{ end }}:
+            {{ range printf `max by (kind) (max_over_time(folkmoot_problems{job=%q,environment=%q,subject_kind=%q,subject=%q,severity="warning"}[2m])) > 0` $labels.job $labels.environment $labels.subject_kind $labels.subject | query | sortByLabel "kind" }}{{ .Labels.kind }}, {{ end }}run folkmoot problems{{ with $labels.environment }} --environment {{ . }}{{ end }}
           runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/reference/alerts.md#folkmootapplicationproblem
       - alert: FolkmootAgentDown
         expr: >-
-          max by (job, subject_kind, subject) (max_over_time(folkmoot_problems{job="folkmoot",severity="critical",subject_kind="host"}[2m])) > 0
+          max by (job, environment, subject_kind, subject) (max_over_time(folkmoot_problems{job="folkmoot",severity="critical",subject_kind="host"}[2m])) > 0
         for: 3m
         labels:
           severity: critical
         annotations:
           summary: >-
-            {{ $labels.subject_kind }}{{ with $labels.subject }} {{ . }}{{ end }}:
-            {{ range printf `max by (kind) (max_over_time(folkmoot_problems{job=%q,subject_kind=%q,subject=%q,severity="critical"}[2m])) > 0` $labels.job $labels.subject_kind $labels.subject | query | sortByLabel "kind" }}{{ .Labels.kind }}, {{ end }}run folkmoot problems
+            {{ $labels.subject_kind }}{{ with $labels.subject }} {{ . }}{{ end }}{{ with $labels.environment }} in environment {{ . }}{{ end }}:
+            {{ range printf `max by (kind) (max_over_time(folkmoot_problems{job=%q,environment=%q,subject_kind=%q,subject=%q,severity="critical"}[2m])) > 0` $labels.job $labels.environment $labels.subject_kind $labels.subject | query | sortByLabel "kind" }}{{ .Labels.kind }}, {{ end }}run folkmoot problems{{ with $labels.environment }} --environment {{ . }}{{ end }}
           runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/reference/alerts.md#folkmootagentdown
       # The cluster's other problems have their own alerts above, which also work without a Raft leader.
       - alert: FolkmootClusterProblem
         expr: >-
-          max by (job, subject_kind, subject) (max_over_time(folkmoot_problems{job="folkmoot",kind=~"clocks|damaged-record|learner|settings|two-voters|unchecked|versions",subject_kind="store"}[2m])) > 0
+          max by (job, environment, subject_kind, subject) (max_over_time(folkmoot_problems{job="folkmoot",kind=~"clocks|damaged-record|learner|settings|two-voters|unchecked|versions",subject_kind="store"}[2m])) > 0
         for: 5m
         labels:
           severity: warning
         annotations:
           summary: >-
-            {{ $labels.subject_kind }}{{ with $labels.subject }} {{ . }}{{ end }}:
-            {{ range printf `max by (kind) (max_over_time(folkmoot_problems{job=%q,subject_kind=%q,subject=%q,kind=~"clocks|damaged-record|learner|settings|two-voters|unchecked|versions"}[2m])) > 0` $labels.job $labels.subject_kind $labels.subject | query | sortByLabel "kind" }}{{ .Labels.kind }}, {{ end }}run folkmoot problems
+            {{ $labels.subject_kind }}{{ with $labels.subject }} {{ . }}{{ end }}{{ with $labels.environment }} in environment {{ . }}{{ end }}:
+            {{ range printf `max by (kind) (max_over_time(folkmoot_problems{job=%q,environment=%q,subject_kind=%q,subject=%q,kind=~"clocks|damaged-record|learner|settings|two-voters|unchecked|versions"}[2m])) > 0` $labels.job $labels.environment $labels.subject_kind $labels.subject | query | sortByLabel "kind" }}{{ .Labels.kind }}, {{ end }}run folkmoot problems{{ with $labels.environment }} --environment {{ . }}{{ end }}
           runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/reference/alerts.md#folkmootclusterproblem
       - alert: FolkmootProblemsStale
         expr: >-

@@ -95,6 +95,26 @@ def test_the_summary_names_the_current_symptom(tmp_path):
     check(tmp_path, firing(scraped(history), [3], ApplicationDown=1) | {"alert_rule_test": [wanted]})
 
 
+def test_each_environment_has_its_own_alert_which_names_it(tmp_path):
+    def alert(environment, kind):
+        labels = {"job": "folkmoot", "severity": "critical", "subject": "api", "subject_kind": "service"}
+        place, option = (f" in environment {environment}", f" --environment {environment}") if environment else ("", "")
+        return {
+            "exp_labels": labels | ({"environment": environment} if environment else {}),
+            "exp_annotations": {
+                "summary": f"service api{place}: {kind}, run folkmoot problems{option}",
+                "runbook_url": f"{RUNBOOK}#folkmootapplicationdown",
+            },
+        }
+
+    kinds = {"": "service-lost", "prod": "service-down", "staging": "service-flapping"}
+    series = [problem(kind, "critical").replace("{", f'{{environment="{name}",') for name, kind in kinds.items()]
+    values = dict.fromkeys([one.replace('environment="",', "") for one in series], f"1x{SCRAPES}")
+    alerts = [alert(name, kind) for name, kind in kinds.items()]
+    wanted = {"alertname": "FolkmootApplicationDown", "eval_time": "3m", "exp_alerts": alerts}
+    check(tmp_path, firing(values, [3], ApplicationDown=len(kinds)) | {"alert_rule_test": [wanted]})
+
+
 def test_hosts_and_the_cluster_page_once(tmp_path):
     runbook = (ROOT / "docs/reference/alerts.md").read_text()
     alerts = dict(re.findall(r"(?m)^\| `([\w-]+)` \| (?:failed|degraded) \|.*\| (.+) \|$", runbook))
