@@ -154,6 +154,8 @@ agent:
   enabled: false
   # Required with agents: a secret whose entry "tokens" is the token file of the HTTP API.
   tokenSecret: ""
+  # The environment that agents serve, such as prod. The default is none.
+  environment: ""
   # Namespaces of the registry that agents export. The user agent may read only these.
   namespaces: [default]
   # Lets that user also register instances, in the first namespace.
@@ -174,13 +176,15 @@ agent:
   extraVolumes: []
   extraVolumeMounts: []
 
-# Experimental: see docs/guides/kubernetes-link.md. Remove a link as it describes before you change one of its namespaces.
+# Experimental: see docs/guides/kubernetes-link.md. Remove a link as it describes before you change what it links.
 links:
   # Copies the pods of Services into the registry.
   fromKubernetes:
     enabled: false
     # Required: the Kubernetes namespace to read.
     kubernetesNamespace: ""
+    # The environment that gets the copies. The default is none.
+    environment: ""
     # The namespace of the registry that gets the copies.
     namespace: default
     # The default is all Services with the label folkmoot.io/export=true.
@@ -192,6 +196,8 @@ links:
     enabled: false
     # Required: the Kubernetes namespace that gets the Services.
     kubernetesNamespace: ""
+    # The environment to read. The default is none.
+    environment: ""
     # The namespace of the registry to read.
     namespace: default
     # Required: the services to publish.

@@ -91,13 +91,19 @@ securityContext:
 - --initial-cluster={{ include "folkmoot.cluster" . }}
 {{- end }}
 
+{{/* The key prefix of an environment. Takes its name, which may be empty. */}}
+{{- define "folkmoot.environmentPrefix" -}}
+{{- with . }}.folkmoot/environments/{{ . }}/{{ end }}
+{{- end }}
+
 {{/* The content of --auth-file. Disabling the agents revokes their permissions, because their user then gets none. */}}
 {{- define "folkmoot.users" -}}
 {{- $read := list }}
 {{- $write := list }}
 {{- if .Values.agent.enabled }}
+  {{- $prefix := include "folkmoot.environmentPrefix" (.Values.agent.environment | default "") }}
   {{- range .Values.agent.namespaces }}
-    {{- $read = concat $read (list (printf "services/%s/" .) (printf "services/%s.nodes/" .)) }}
+    {{- $read = concat $read (list (printf "%sservices/%s/" $prefix .) (printf "%sservices/%s.nodes/" $prefix .)) }}
   {{- end }}
   {{- if .Values.agent.register }}{{ $write = slice $read 0 2 }}{{ end }}
 {{- end }}

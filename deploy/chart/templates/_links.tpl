@@ -8,7 +8,7 @@ it, and needs no secret.
 {{- define "folkmoot.links" -}}
 {{- $links := dict }}
 {{- range $name, $key := dict "from-kubernetes" "fromKubernetes" "to-kubernetes" "toKubernetes" }}
-  {{- $defaults := dict "enabled" false "kubernetesNamespace" "" "namespace" "default" "services" list "args" list }}
+  {{- $defaults := dict "enabled" false "kubernetesNamespace" "" "environment" "" "namespace" "default" "services" list "args" list }}
   {{- $link := mergeOverwrite $defaults (get ($.Values.links | default dict) $key | default dict) }}
   {{- if and $link.enabled (not $link.kubernetesNamespace) }}
     {{- fail (printf "a link works in one Kubernetes namespace: set links.%s.kubernetesNamespace" $key) }}
@@ -30,8 +30,9 @@ it, and needs no secret.
 {{- $users := dict }}
 {{- range $name, $link := include "folkmoot.links" . | fromJson }}
   {{- $user := dict "password-file" (printf "/etc/folkmoot/%s/password" $name) }}
-  {{- $instances := printf "services/%s/" $link.namespace }}
-  {{- $own := printf ".folkmoot/links/%s/" $name }}
+  {{- $prefix := include "folkmoot.environmentPrefix" $link.environment }}
+  {{- $instances := printf "%sservices/%s/" $prefix $link.namespace }}
+  {{- $own := printf "%s.folkmoot/links/%s/" $prefix $name }}
   {{- if and $link.enabled (eq $name "from-kubernetes") }}
     {{- $user = merge $user (dict "readwrite" (list $own $instances)) }}
   {{- else if $link.enabled }}

@@ -43,6 +43,9 @@ spec:
           args:
             - agent
             - --node=$(NODE)
+            {{- with .Values.agent.environment }}
+            - --environment={{ . }}
+            {{- end }}
             {{- range .Values.agent.namespaces }}
             - --namespace={{ . }}
             {{- end }}

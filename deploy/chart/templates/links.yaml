@@ -72,6 +72,9 @@ spec:
           args:
             - link
             - --name={{ $component }}
+            {{- with $link.environment }}
+            - --environment={{ . }}
+            {{- end }}
             {{- if $readsKubernetes }}
             - --from=kubernetes
             - --namespace={{ $link.kubernetesNamespace }}

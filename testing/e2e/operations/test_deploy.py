@@ -209,6 +209,20 @@ def test_a_link_has_only_its_own_permissions_and_none_while_it_is_disabled():
     assert "endpointslices" not in text
 
 
+def test_agents_and_links_get_their_permissions_within_their_environments():
+    agent = "--set=agent.enabled=true,agent.tokenSecret=tokens,agent.environment=prod"
+    text = render(LINKS, agent, "--set=links.fromKubernetes.environment=test")
+
+    users = annotation(text, "users")
+    prod, test = ".folkmoot/environments/prod/", ".folkmoot/environments/test/"
+    assert json.loads(users)["agent"]["read"] == [f"{prod}services/default/", f"{prod}services/default.nodes/"]
+    assert link_permissions(users) == [
+        ([], [f"{test}.folkmoot/links/from-kubernetes/", f"{test}services/pods/"]),
+        (["services/default/"], [".folkmoot/links/to-kubernetes/"]),
+    ]
+    assert re.findall(r"- --environment=(.*)", text) == ["prod", "test"]
+
+
 def test_large_numbers_reach_the_member_unchanged():
     assert '"--quota-backend-bytes=8589934592"' in render("--set-json=settings.quota-backend-bytes=8589934592")
 
