@@ -117,7 +117,7 @@ pub use maintenance::{Alarm, AlarmKind, HashKv, MemberStatus};
 #[doc(hidden)]
 pub use operations::srv_discovery;
 #[doc(hidden)]
-pub use operations::{discovery, live_import, mirror, permissions};
+pub use operations::{discovery, live_import, mirror, permissions, service_access};
 pub use recipes::acquire::AcquireOptions;
 pub use recipes::catalog::RecipeKind;
 pub use recipes::election::{Election, Leader, LeaderEvent, Leadership, Observer, Tenure};

@@ -1,4 +1,6 @@
 //! The data directory: JSON files that are replaced atomically.
+//!
+//! Each environment has a directory of its own, with the same layout, in `environments/NAME`.
 
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, BufReader, Write as _};
@@ -16,6 +18,8 @@ use crate::error::{Error, Result};
 
 /// Bytes of the hash of a name that become the name of its file.
 const NAME_HASH_BYTES: usize = 16;
+const ENVIRONMENTS: &str = "environments";
+const SERVICES: &str = "services-1";
 
 #[derive(Clone)]
 pub struct DataDir {
@@ -31,8 +35,11 @@ pub struct DataDir {
 }
 
 impl DataDir {
-    /// Creates the directory if necessary, and locks it. Fails if another process uses it.
-    pub fn open(path: &Path) -> Result<Self> {
+    /// Creates the directory of an environment below `root` if necessary, and locks it. Fails if another process uses it.
+    pub fn open(root: &Path, environment: Option<&str>) -> Result<Self> {
+        let path = environment.map_or(root.to_owned(), |name| root.join(ENVIRONMENTS).join(name));
+        warn_of_other_registrations(root, &path);
+
         let folder = |name| {
             create_folder(&path.join(name))?;
             io::Result::Ok(Arc::new(Folder { path: path.join(name), writer: Mutex::new(()) }))
@@ -40,7 +47,7 @@ impl DataDir {
         let open = || {
             // The names carry the version of the format.
             let views = folder("views-2")?;
-            let services = folder("services-1")?;
+            let services = folder(SERVICES)?;
             let node = folder("node-1")?;
 
             let lock = File::options().create(true).append(true).open(path.join("LOCK"))?;
@@ -56,6 +63,23 @@ impl DataDir {
     pub async fn mark_use(&self) {
         let lock = self.lock.clone();
         let _ = tokio::task::spawn_blocking(move || lock.set_modified(SystemTime::now())).await;
+    }
+}
+
+/// Reports the registrations that stay behind after the agent's environment has changed.
+fn warn_of_other_registrations(root: &Path, own: &Path) {
+    let environments = fs::read_dir(root.join(ENVIRONMENTS)).into_iter().flatten().flatten();
+    for other in environments.map(|entry| entry.path()).chain([root.to_owned()]).filter(|other| other != own)
+    {
+        let path = other.join(SERVICES);
+        let count = json_files(&path).unwrap_or_default().len();
+        if count > 0 {
+            tracing::warn!(
+                count,
+                ?path,
+                "saved registrations belong to another environment, and aren't restored"
+            );
+        }
     }
 }
 
@@ -171,7 +195,7 @@ mod tests {
     #[test]
     fn writes_succeed_after_the_folders_were_removed() {
         let root = tempfile::tempdir().unwrap();
-        let disk = DataDir::open(root.path()).unwrap();
+        let disk = DataDir::open(root.path(), None).unwrap();
         let path = disk.services.file("a");
 
         for content in [Some(1), None] {

@@ -6,6 +6,7 @@
 //! Invariants:
 //! - Without a view of a service, every interface reports an error or waits. None reports an empty list.
 //! - The last view stays in use while the store is unreachable, also after a restart.
+//! - It serves the environment of its client, and never uses what it has saved for another one.
 //! - One bad record does not affect the other instances of its service.
 //! - Every listener and table has a limit, and one tenant cannot use it up.
 //! - A check that keeps its status causes no write, except at most one a minute for a new reason.
@@ -93,7 +94,7 @@ impl Agent {
                 .collect(),
         };
 
-        let disk = DataDir::open(&config.data_dir)?;
+        let disk = DataDir::open(&config.data_dir, client.environment())?;
         let catalog = Catalog::within(&config.exported_namespaces(), budget.view_bytes, config.idle_max())
             .with_failover(&config.failover, config.failover_rule());
         let followed = config.follow.iter().filter_map(|name| catalog.locate(name));

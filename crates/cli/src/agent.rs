@@ -19,7 +19,7 @@ use crate::failure::{Failure, Result, exit_with};
 use crate::globals::Globals;
 use crate::serve::RunningCompanion;
 use crate::signals::StopRequests;
-use crate::{os, serve, service_runtime};
+use crate::{environment, os, serve, service_runtime};
 
 const THREADS_MIN: usize = 2;
 const THREADS_MAX: usize = 4;
@@ -59,6 +59,7 @@ Examples:
   folkmoot agent --services-dir /etc/folkmoot.d    registers local applications
   folkmoot agent --kv-prefix consul/ --kv-writes   adds Consul's keys and locks
   folkmoot agent --kv-prefix consul/ --kv-writes --kv-max-value-bytes 1MiB
+  folkmoot agent --environment prod                serves only that one
   folkmoot agent --node web1 --node-meta rack:r12  describes its node
   folkmoot agent --namespace go-zero:              exports services of go-zero
   folkmoot agent --failover west,south             uses the copies of links
@@ -91,6 +92,7 @@ enum AgentLogFormat {
 Examples:
   folkmoot dev                                     ports 2379, 8600, 8500, 8502
   folkmoot dev --data-dir /tmp/demo --dns-domain consul --xds-listen off
+  folkmoot dev --environment test                  its agent serves that one
   folkmoot dev --trusted-network                   in a Compose file")]
 pub struct DevArgs {
     /// Serve other containers too, without TLS or tokens
@@ -116,13 +118,17 @@ fn runtime() -> Result<Runtime> {
 fn start(config: Config, client: Client) -> Result<Agent> {
     let agent = Agent::start(config, client)?;
     let [dns, http, xds] = [agent.dns, agent.http, agent.xds].map(|address| address.map(|at| at.to_string()));
-    tracing::info!(dns, http, xds, "agent started");
+    let environment = Some(environment::name()).filter(|name| !name.is_empty());
+    tracing::info!(dns, http, xds, environment, "agent started");
     Ok(agent)
 }
 
 impl AgentArgs {
     pub fn run(self, globals: &Globals) -> Result<()> {
         self.config.check().map_err(|error| Failure::usage(error.to_string()))?;
+        let name = globals.environment(None)?;
+        // SAFETY: no thread has started yet.
+        unsafe { environment::enter(name) };
         os::disable_huge_pages();
         let connect = globals.unnamed_context()?.connect;
 
@@ -168,6 +174,8 @@ async fn run_until_stopped(mut config: Config, connect: &ConnectOptions) -> Resu
 struct DevAgent {
     #[command(flatten)]
     dev: DevArgs,
+    #[arg(long, value_parser = environment::parse)]
+    environment: Option<String>,
     #[command(flatten)]
     config: Config,
 }
@@ -214,6 +222,13 @@ pub fn dev(words: Vec<OsString>) -> Result<()> {
         agent.config.kv_writes = true;
     }
     agent.config.check().map_err(|error| Failure::usage(error.to_string()))?;
+
+    let name = match agent.environment.take() {
+        None => environment::from_variable().map_err(Failure::usage)?,
+        given => given,
+    };
+    // SAFETY: no thread has started yet.
+    unsafe { environment::enter(name) };
     serve::run(member_words, Some(Box::new(|url, data_dir| agent.start(url, data_dir))))
 }
 
@@ -265,7 +280,7 @@ impl DevAgent {
         let domain = config.dns_domain.clone();
 
         let runtime = runtime()?;
-        let client = Client::builder().endpoints([url]).connect_lazy()?;
+        let client = Client::builder().endpoints([url]).environment(environment::name()).connect_lazy()?;
         let agent = runtime.block_on(async { start(config, client) })?;
 
         let mut greeting = greeting(&agent, &domain);
@@ -288,6 +303,9 @@ fn greeting(agent: &Agent, domain: &str) -> String {
     );
     if let Some(dns) = agent.dns.map(on_this_host) {
         let _ = writeln!(text, "    dig @{} -p {} api.service.{domain} SRV", dns.ip(), dns.port());
+    }
+    if !environment::name().is_empty() {
+        let _ = writeln!(text, "    folkmoot registry list{}", environment::flag());
     }
     text + "\n"
 }

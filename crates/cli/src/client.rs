@@ -12,13 +12,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::conventions::conventions;
 use crate::failure::{EtcdExit, Failure, Result};
-use crate::instance_id;
 use crate::named_contexts::LoginHandle;
+use crate::{environment, instance_id};
 
 /// How long to wait for a response before checking whether any endpoint is listening at all.
 const PROBE_AFTER: Duration = Duration::from_millis(100);
 
-/// Endpoints, timeouts, encryption and credentials.
+/// Endpoints, timeouts, encryption and credentials. The clients work in the [`environment`] of this process.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct ConnectOptions {
     /// `host:port`, `http://host:port`, `https://host:port`, `unix://path`, or `dns:///host:port` for
@@ -185,6 +185,7 @@ impl ConnectOptions {
         let mut builder = Client::builder()
             .program_arguments(instance_id::program_arguments())
             .ignore_environment()
+            .environment(environment::name())
             .endpoints(self.endpoints.clone())
             .connect_timeout(self.dial_timeout)
             .request_timeout(self.command_timeout);

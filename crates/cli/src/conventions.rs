@@ -58,6 +58,8 @@ pub struct Conventions {
     pub reads_variables: bool,
     /// The saved contexts apply, as those of `folkmoot login`.
     pub has_named_contexts: bool,
+    /// Commands work in the selected environment. Otherwise they see the keys of the whole store as plain keys.
+    pub has_environments: bool,
     /// An invalid variable counts as zero or false, instead of as wrong usage.
     pub ignores_invalid_variables: bool,
 
@@ -196,6 +198,7 @@ impl Conventions {
             has_only_offline_commands: is_etcdutl,
             reads_variables: !is_etcdutl,
             has_named_contexts: !is_tool,
+            has_environments: !is_tool,
             ignores_invalid_variables: is_tool,
 
             skip_verify_enables_tls: is_tool,

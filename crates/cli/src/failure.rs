@@ -10,6 +10,7 @@ use folkmoot_client::ErrorKind;
 use folkmoot_text::redact;
 
 use crate::conventions::conventions;
+use crate::environment;
 
 /// Exit code of a failure.
 pub const EXIT_FAILURE: u8 = 1;
@@ -73,6 +74,11 @@ impl Failure {
     /// Drops the message, because it has been printed already.
     pub fn reported(self) -> Self {
         Self { message: String::new(), ..self }
+    }
+
+    /// Adds the environment of this process to the message, unless the command line is at fault.
+    pub fn naming_environment(self) -> Self {
+        if self.is_usage() { self } else { Self { message: environment::named_in(&self.message), ..self } }
     }
 
     /// The line for standard error; empty if there is nothing to print.

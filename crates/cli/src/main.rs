@@ -14,6 +14,7 @@ use clap::CommandFactory as _;
 
 use crate::args::{Cli, Command};
 use crate::command_line::etcd_tools;
+use crate::commands::Reach;
 use crate::conventions::conventions;
 use crate::failure::{Failure, Result, exit_with};
 use crate::program::Program;
@@ -28,6 +29,7 @@ mod completion;
 mod console;
 mod context;
 mod conventions;
+mod environment;
 mod failure;
 mod globals;
 mod help;
@@ -114,6 +116,11 @@ fn run_command(cli: Cli) -> Result<()> {
         Command::Login(args) => runtime()?.block_on(args.run(&cli.globals)),
         Command::Logout(args) => runtime()?.block_on(args.run(&cli.globals)),
         Command::Client(command) => {
+            if command.reach() == Reach::Environment {
+                let name = cli.globals.environment(cli.globals.usable_selection()?.as_ref())?;
+                // SAFETY: no thread has started yet.
+                unsafe { environment::enter(name) };
+            }
             let context = match &*command {
                 commands::ClientCommand::Import(args) if args.is_from_etcd() => {
                     cli.globals.unnamed_context()?
@@ -133,7 +140,7 @@ fn run_command(cli: Cli) -> Result<()> {
                 // A drop would wait for name lookups that hang.
                 runtime.shutdown_background();
             }
-            result
+            result.map_err(Failure::naming_environment)
         }
     }
 }

@@ -79,7 +79,7 @@ pub struct Link {
 pub enum Direction {
     /// A namespace of another Folkmoot or etcd cluster.
     FromCluster {
-        /// Needs only the permission to read the namespace.
+        /// Works in the source's environment, and needs only the permission to read the namespace.
         client: Client,
         /// The endpoints of `client`.
         endpoints: Vec<String>,

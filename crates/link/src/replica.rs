@@ -78,7 +78,8 @@ async fn claim_at_start(link: &Link) -> Result<()> {
         match error.kind() {
             ErrorKind::PermissionDenied => {
                 return Err(Error::Refused(format!(
-                    "{error}; grant it with `folkmoot role permit ROLE --lead {}`",
+                    "{error}; grant it with `folkmoot role permit{} ROLE --lead {}`",
+                    status::environment_flag(&link.store),
                     shell_word(&format!("{}{}", status::LINKS_PREFIX, link.name))
                 )));
             }

@@ -108,7 +108,10 @@ impl Status {
     fn new(link: &Link) -> Self {
         let local = link.namespace.clone();
         let (other, identities) = match &link.direction {
-            Direction::FromCluster { endpoints, namespace, .. } => {
+            Direction::FromCluster { client, endpoints, namespace } => {
+                // Only a framework's namespace can have a slash, and its colon comes first, so this is unambiguous.
+                let namespace =
+                    client.environment().map_or(namespace.clone(), |name| format!("{name}/{namespace}"));
                 let without_scheme = |endpoint: &String| {
                     format!(
                         "{} {namespace}",
@@ -147,6 +150,11 @@ pub(crate) fn short_hash(text: &str) -> String {
     Sha256::digest(text)[..8].iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
+/// Returns ` --environment NAME` for a command in advice, or nothing without an environment.
+pub(crate) fn environment_flag(store: &Client) -> String {
+    store.environment().map(|name| format!(" --environment {name}")).unwrap_or_default()
+}
+
 pub(crate) fn election(name: &str) -> String {
     format!("{LINKS_PREFIX}{name}/leader")
 }
@@ -169,8 +177,9 @@ pub(crate) async fn claim(link: &Link) -> Result<(Status, i64)> {
         };
         if !stored.fingerprints.iter().any(|fingerprint| own.fingerprints.contains(fingerprint)) {
             return Err(Error::Refused(format!(
-                "another link has this name; set --name, or stop that link and run `folkmoot link delete {}` \
+                "another link has this name; set --name, or stop that link and run `folkmoot link delete{} {}` \
                  source={:?} destination={:?}",
+                environment_flag(&link.store),
                 shell_word(&link.name),
                 stored.source,
                 stored.destination
@@ -200,7 +209,10 @@ pub async fn delete(store: &Client, name: &str) -> Result<Option<Status>> {
     let key = Status::key(name);
     let response = store.get(&key).await?;
     let Some(kv) = response.first() else {
-        return Err(Error::Failed(format!("link not found, see `folkmoot link list` name={name:?}")));
+        return Err(Error::Failed(format!(
+            "link not found, see `folkmoot link list{}` name={name:?}",
+            environment_flag(store)
+        )));
     };
     let status = Status::read(kv);
 

@@ -62,8 +62,9 @@ impl Mirror {
     /// `InvalidArgument` if the mirror would copy its own writes.
     pub async fn open(source: &Client, destination: &Client, options: MirrorOptions<'_>) -> Result<Self> {
         let MirrorOptions { source_prefix, destination_prefix, deletes_surplus, txn_ops_max } = options;
-        let prefixes_overlap =
-            destination_prefix.starts_with(source_prefix) || source_prefix.starts_with(destination_prefix);
+        let read = source.keys().key(source_prefix.as_bytes());
+        let written = destination.keys().key(destination_prefix.as_bytes());
+        let prefixes_overlap = written.starts_with(&read) || read.starts_with(&written);
         if prefixes_overlap && is_same_store(source, destination).await? {
             return Err(Error::invalid(
                 "source and destination are the same store, and their prefixes overlap",

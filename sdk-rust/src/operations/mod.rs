@@ -6,6 +6,7 @@ pub mod discovery;
 pub mod live_import;
 pub mod mirror;
 pub mod permissions;
+pub mod service_access;
 #[cfg(feature = "srv")]
 pub mod srv_discovery;
 

@@ -2,12 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use folkmoot_proto::authpb::Permission;
 use folkmoot_proto::authpb::permission::Type;
 use folkmoot_proto::etcdserverpb::{AuthRoleGetRequest, AuthRoleGrantPermissionRequest, ResponseHeader};
 use serde::Deserialize;
 
 use crate::client::Client;
+use crate::environments;
 use crate::error::{Error, Result};
 use crate::kv::Keys;
 use crate::recipes::catalog::CATALOG_PREFIX;
@@ -83,7 +85,13 @@ impl RecipePermission {
     }
 }
 
-/// Adds permissions to a role whose clients put `key_prefix` before all keys. Returns the header of the last response.
+/// Returns the key and the range end that a permission needs to cover `keys` of this client.
+pub fn stored_range(client: &Client, keys: &Keys) -> (Bytes, Bytes) {
+    keys.wire(client.keys())
+}
+
+/// Adds permissions to a role whose clients work in the environment of `client`, and put `key_prefix` before all keys.
+/// Returns the header of the last response.
 ///
 /// # Errors
 /// A name is invalid, which changes nothing. Or a request fails: each prefix is one grant, and a repeated call adds the
@@ -94,6 +102,7 @@ pub async fn permit(
     permissions: &[(RecipePermission, String)],
     key_prefix: &str,
 ) -> Result<Option<ResponseHeader>> {
+    let key_prefix = environments::prefix_of(client.environment().unwrap_or_default())? + key_prefix;
     let mut needs_write = BTreeMap::<String, bool>::new();
     for (permission, name) in permissions {
         permission.check(name).map_err(Error::invalid)?;

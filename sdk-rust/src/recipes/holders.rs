@@ -13,6 +13,7 @@ use super::mutex::Contender;
 use super::state::{KeyAt, RecipeState, exactly, excerpt, key_bytes};
 use crate::client::Client;
 use crate::embedding::{is_over_limit, limit_reads};
+use crate::environments;
 use crate::error::Result;
 use crate::kv::{Get, GetOptions, GetResponse, KeyValue, Keys, Order, SortBy};
 use crate::pages::{Pages, too_large};
@@ -249,7 +250,7 @@ impl Scan {
 
 impl Client {
     /// Returns each holder of a lock, election, semaphore, job, partition, message or double barrier whose name begins
-    /// with `prefix`. Reads the names of all keys with it.
+    /// with `prefix`. Reads the names of all keys with it, except those of other environments.
     ///
     /// A name with more than 2 MiB of keys has one row of the kind `oversized`, without holder and waiters.
     ///
@@ -259,7 +260,14 @@ impl Client {
     /// # Cancel safety
     /// Dropping the future has no effect.
     pub async fn locks(&self, prefix: &str) -> Result<Vec<LockStatus>> {
-        self.locks_in(vec![Keys::prefix(prefix)], usize::MAX).await
+        let (first, end) = Keys::prefix(prefix).bounds();
+        let (skipped, after) = Keys::prefix(environments::PREFIX).bounds();
+        let ranges = if skipped.len() > prefix.len() && skipped.starts_with(prefix.as_bytes()) {
+            vec![Keys { key: first, end: skipped }, Keys { key: after, end }]
+        } else {
+            vec![Keys::prefix(prefix)]
+        };
+        self.locks_in(ranges, usize::MAX).await
     }
 
     /// As [`Client::locks`], for the first `limit` holders with keys in `ranges`.

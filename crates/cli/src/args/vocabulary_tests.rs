@@ -228,6 +228,7 @@ fn a_wrong_guess_gets_advice_in_place_of_a_similar_word() {
         ("delete a --range-end=", "--range-end is empty"),
         ("registry get users", "registry list"),
         ("registry deregister users a", "drain"),
+        ("registry delete users a", "drain"),
         ("registry register web --port 8081", "HOST:PORT"),
         ("backup create file", "snapshot save"),
         ("config status", "readers"),

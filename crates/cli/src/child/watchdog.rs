@@ -68,6 +68,7 @@ struct Release {
     lease: i64,
     ttl: Duration,
     connect: ConnectOptions,
+    environment: String,
     /// The password file may name another user by the time of the release, so the lease needs its owner's secret (S-17).
     client_secret: u128,
     /// The holder of the lease, as `instance:pid`.
@@ -78,6 +79,7 @@ impl Release {
     fn revoke(self) -> Result<()> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let store = runtime.block_on(self.connect.store_with_secret(self.client_secret))?;
+        let store = store.in_environment(&self.environment)?;
         // The release matters more than its explanation.
         let _ = runtime.block_on(record_crash(&store, self.lease, &self.process));
         runtime.block_on(store.lease_revoke(self.lease))?;
@@ -121,6 +123,7 @@ impl Watchdog {
             lease: session.lease(),
             ttl: session.ttl(),
             connect: connect.clone(),
+            environment: session.client().environment().unwrap_or_default().to_owned(),
             client_secret: session.client().secret(),
             process: session.client().process(),
         });

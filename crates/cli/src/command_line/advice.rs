@@ -16,10 +16,13 @@ const TAKE_SECRETS: [&str; 4] = ["put", "config set", "user add", "user passwd"]
 const LIKE_CONSULS_DEV: &str = "`folkmoot dev --trusted-network` replaces `consul agent -dev -client=0.0.0.0`; \
     see docs/guides/from-consul.md";
 
+const REMOVE_INSTANCE: &str =
+    "stop the process that registered the instance, or run `folkmoot registry drain SERVICE ID`";
+
 const TOP_LEVEL: &str = "";
 const ANY_COMMAND: &str = "*";
 /// A command, the words that it refuses, and what to do instead. A word stands for its synonyms too.
-const ADVICE: [(&str, &[&str], &str); 28] = [
+const ADVICE: [(&str, &[&str], &str); 29] = [
     (TOP_LEVEL, &["status", "health", "cluster"], "`folkmoot inspect` checks the cluster"),
     (TOP_LEVEL, &["list"], "`folkmoot get PREFIX --prefix --keys-only` lists keys"),
     (TOP_LEVEL, &["unlock"], "stop the holder, or revoke its lease: `folkmoot locks -w json` shows both"),
@@ -51,11 +54,8 @@ const ADVICE: [(&str, &[&str], &str); 28] = [
     ("job", &["stop"], "`folkmoot job pause NAME` lets no further tick start; a running tick continues"),
     ("registry", &["undrain", "resume"], "`folkmoot registry drain SERVICE ID --undo` ends a drain"),
     ("registry", &["get"], "`folkmoot registry list SERVICE` lists the instances"),
-    (
-        "registry",
-        &["deregister", "unregister", "delete"],
-        "stop the process that registered the instance, or run `folkmoot registry drain SERVICE ID`",
-    ),
+    ("registry", &["deregister", "unregister"], REMOVE_INSTANCE),
+    ("registry delete", &[MASK], REMOVE_INSTANCE),
     (
         "registry register",
         &["--port"],

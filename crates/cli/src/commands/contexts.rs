@@ -12,8 +12,8 @@ use crate::output::{Printer, note, plain};
 
 /// Save clusters under names, and switch between them
 ///
-/// A context has the endpoints, the TLS options and the user of a cluster. Commands use the current one, unless
-/// they have --context or other endpoints. The file is ~/.config/folkmoot/contexts.json, or
+/// A context has the endpoints, the TLS options and the user of a cluster, and may have an environment. Commands use
+/// the current one, unless they have --context or other endpoints. The file is ~/.config/folkmoot/contexts.json, or
 /// FOLKMOOT_CONTEXTS_FILE.
 #[derive(Args)]
 pub struct ContextArgs {
@@ -44,7 +44,8 @@ enum ContextCommand {
 Examples:
   folkmoot context set local --endpoints 127.0.0.1:2379
   folkmoot context set prod --endpoints https://store.example.com:2379 \\
-    --cacert ca.crt --user kim --password-file kim.txt")]
+    --cacert ca.crt --user kim --password-file kim.txt
+  folkmoot context set staging --endpoints test:2379 --environment staging")]
     Set {
         /// Name of the context
         name: String,
@@ -155,10 +156,16 @@ fn list(contexts: &NamedContexts, printer: Printer) -> Result<()> {
             mark.into(),
             context.endpoints.join(","),
             user.cloned().unwrap_or_default(),
+            context.environment.clone().unwrap_or_default(),
         ]);
-        records.push(
-            json!({ "name": name, "current": is_current, "endpoints": context.endpoints, "user": user }),
-        );
+        records.push(json!({
+            "name": name, "current": is_current, "endpoints": context.endpoints, "user": user,
+            "environment": context.environment,
+        }));
     }
-    printer.print_list(["NAME", "CURRENT", "ENDPOINTS", "USER"], rows, || json!({ "contexts": records }))
+    printer.print_list(
+        ["NAME", "CURRENT", "ENDPOINTS", "USER", "ENVIRONMENT"],
+        rows,
+        || json!({ "contexts": records }),
+    )
 }

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use super::config::with_value;
 use crate::context::Context;
 use crate::failure::Result;
-use crate::output::{list, note, plain};
+use crate::output::{list, note, note_with_environment, plain};
 
 /// Show the versions of a key, with time, user and client address
 ///
@@ -132,7 +132,7 @@ impl HistoryArgs {
             note(&format!("the leader's clock has stepped back; before_revision={}", newer.revision));
         }
         match versions.len() {
-            0 => note("key has no versions since the last compaction"),
+            0 => note_with_environment("key has no versions since the last compaction"),
             count if count == self.limit as usize => note("older versions may exist, --limit 0 shows all"),
             _ => {}
         }

@@ -7,8 +7,9 @@ use serde_json::{Value, json};
 
 use super::catalog::recipe_names;
 use crate::context::Context;
+use crate::environment;
 use crate::failure::{Failure, Result};
-use crate::output::{list, note, plain};
+use crate::output::{list, note, note_with_environment, plain};
 
 /// Inspect, pause and start scheduled jobs, and preview a schedule
 ///
@@ -154,7 +155,7 @@ async fn print_jobs(context: &Context, store: &Client, prefix: &str) -> Result<(
         }
     }
     if jobs.is_empty() {
-        note("no job found; for the jobs of a client with a namespace, pass --key-prefix");
+        note_with_environment("no job found; for the jobs of a client with a namespace, pass --key-prefix");
     }
 
     let row = |(name, job): &(String, JobStatus)| {
@@ -182,7 +183,8 @@ async fn print_runs(context: &Context, store: &Client, name: &str) -> Result<()>
     let runs = store.job_status(name).await?.map(|job| job.runs).unwrap_or_default();
     if runs.is_empty() {
         return Err(Failure::new(format!(
-            "job has not run yet, `folkmoot job list` shows all jobs; name={name:?}"
+            "job has not run yet, `folkmoot job list{}` shows all jobs; name={name:?}",
+            environment::flag()
         )));
     }
 

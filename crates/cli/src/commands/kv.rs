@@ -9,6 +9,7 @@ use folkmoot_client::kv::{GetOptions, PutOptions};
 use folkmoot_client::{Delete, Get, Keys, Put, SortBy as SortField};
 use rustix::fs::FileType;
 
+use super::environment_guard::{self, GuardArgs};
 use super::history;
 use crate::context::Context;
 use crate::conventions::conventions;
@@ -322,12 +323,14 @@ Examples:
   folkmoot delete jobs/ --prefix                   all keys with this prefix
   folkmoot delete jobs/100 --range-end jobs/200    from 100 on, before 200
   folkmoot delete myshop/text --prev-kv            prints the old value
-  folkmoot delete '' --prefix --all-keys           every key in the store")]
+  folkmoot delete '' --prefix --all-keys           every key of the environment")]
 pub struct DelArgs {
     #[command(flatten)]
     interval: IntervalArgs,
     #[command(flatten)]
     consent: AllKeysArgs,
+    #[command(flatten)]
+    guard: GuardArgs,
     /// Delete all keys from KEY on, and before END
     #[arg(long = "range-end", value_name = "END", conflicts_with = "range_end")]
     end: Option<OsString>,
@@ -343,9 +346,17 @@ impl DelArgs {
     /// Returns the request that the flags describe.
     pub fn request(&self) -> Result<Delete> {
         self.consent.check(&self.interval)?;
-        let end = self.end.as_ref().or(self.interval.range_end.as_ref());
-        let delete = Delete::new(self.interval.keys_before(end)?);
+        let delete = Delete::new(self.keys()?);
         Ok(if self.prev_kv { delete.prev() } else { delete })
+    }
+
+    fn keys(&self) -> Result<Keys> {
+        self.interval.keys_before(self.end.as_ref().or(self.interval.range_end.as_ref()))
+    }
+
+    /// Returns the keys whose deletion needs [`environment_guard::confirm`].
+    pub fn unconfirmed(&self) -> Option<Keys> {
+        self.guard.unconfirmed(&self.keys().ok()?)
     }
 
     pub(super) async fn run(self, context: &Context) -> Result<()> {
@@ -357,7 +368,9 @@ impl DelArgs {
             note(&format!("deleting a range, not two keys: from '{first}' up to '{end}', which is kept"));
         }
 
-        let response = context.store().await?.delete(request).await?;
+        let store = context.store().await?;
+        environment_guard::confirm(&store, self.unconfirmed()).await?;
+        let response = store.delete(request).await?;
         context.printer.print_response(
             || plain::delete(&response, context.printer.is_hex()),
             || fields::delete(&response),

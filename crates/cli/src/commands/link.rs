@@ -14,8 +14,9 @@ use serde_json::json;
 
 use crate::client::{ConnectOptions, PasswordOrigin, TlsFlags, split_endpoints};
 use crate::context::Context;
+use crate::environment;
 use crate::failure::{Failure, Result};
-use crate::output::{list, note, plain};
+use crate::output::{list, note, note_with_environment, plain};
 use crate::signals::StopRequests;
 use crate::values::duration;
 
@@ -106,6 +107,9 @@ struct TrustFlags {
 #[group(id = "source_flags", multiple = true, conflicts_with_all = ["to", "kubernetes_flags"])]
 #[command(next_help_heading = "The other cluster")]
 struct SourceFlags {
+    /// Environment to read; '' for none [default: the local one]
+    #[arg(long, value_name = "NAME", value_parser = environment::parse)]
+    from_environment: Option<String>,
     /// Like --cacert, for the source
     #[arg(long, value_name = "FILE")]
     from_cacert: Option<PathBuf>,
@@ -215,15 +219,20 @@ impl LinkArgs {
                 let destination = self.destination.ok_or_else(|| {
                     Failure::usage("--as is required, the local namespace for the copies, such as west")
                 })?;
+                let source_environment =
+                    self.source.from_environment.clone().unwrap_or(environment::name().into());
                 let options = self.source.options(endpoints, local)?;
                 let namespace = or_default(self.namespace);
-                if namespace == destination && shares_endpoint(&options, local) {
+                if namespace == destination
+                    && source_environment == environment::name()
+                    && shares_endpoint(&options, local)
+                {
                     return Err(Failure::usage(
                         "a namespace can't be linked to itself, check --from and --as",
                     ));
                 }
                 let direction = Direction::FromCluster {
-                    client: options.lazy()?,
+                    client: options.lazy()?.in_environment(&source_environment)?,
                     endpoints: options.endpoints,
                     namespace,
                 };
@@ -258,7 +267,10 @@ fn shares_endpoint(one: &ConnectOptions, other: &ConnectOptions) -> bool {
 
 impl SourceFlags {
     fn is_used(&self) -> bool {
-        self.from_cacert.is_some() || self.from_cert.is_some() || self.from_user.is_some()
+        self.from_environment.is_some()
+            || self.from_cacert.is_some()
+            || self.from_cert.is_some()
+            || self.from_user.is_some()
     }
 
     /// Returns the connection options of the source. It never gets the local credentials.
@@ -327,7 +339,7 @@ async fn print_links(context: &Context, store: &Client) -> Result<()> {
         }
     }
     if links.is_empty() {
-        note("no links, `folkmoot link --help` shows how to start one");
+        note_with_environment("no links, `folkmoot link --help` shows how to start one");
     }
 
     let now_ms = Timestamp::now().as_millisecond();

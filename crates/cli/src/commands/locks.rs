@@ -5,6 +5,7 @@ use folkmoot_client::{Client, Contender, Keys, LockStatus};
 use serde_json::{Value, json};
 
 use crate::context::Context;
+use crate::environment;
 use crate::failure::{Failure, Result};
 use crate::output::{list, log_warnings, note_empty, plain};
 
@@ -128,7 +129,8 @@ impl LeaderArgs {
     pub(super) async fn run(self, context: &Context) -> Result<()> {
         let Some(leader) = context.store().await?.leader(&self.name).await? else {
             return Err(Failure::new(format!(
-                "election has no leader, `folkmoot locks` lists all that have one; name={:?}",
+                "election has no leader, `folkmoot locks{}` lists all that have one; name={:?}",
+                environment::flag(),
                 self.name
             )));
         };

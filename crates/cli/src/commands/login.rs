@@ -12,6 +12,7 @@ use serde_json::json;
 use super::contexts::{check_name, note_overrides};
 use crate::client::ConnectOptions;
 use crate::context::Context;
+use crate::environment;
 use crate::failure::{Failure, Result};
 use crate::globals::{Globals, Selection, named_context};
 use crate::named_contexts::{ContextsFile, IssuerLogin, LoginHandle, NamedContext, NamedContexts};
@@ -62,7 +63,7 @@ impl LoginArgs {
         };
 
         let connect = globals.connect_anonymously(selection.as_ref())?;
-        let mut context = named_context(&connect)?;
+        let mut context = named_context(&connect, globals.environment_to_save(selection.as_ref()))?;
         let name = match selection {
             Some(selection) => {
                 context.endpoints = selection.context.endpoints;
@@ -323,12 +324,19 @@ impl WhoamiArgs {
             None => vec!["No user: authentication is not enabled".to_owned()],
         };
         lines.push(format!("Endpoints: {}", endpoints.join(",")));
+        let environment = Some(environment::name()).filter(|name| !name.is_empty());
+        lines.extend(environment.map(|name| format!("Environment: {name}")));
         lines.extend(
             expires_at.map(|time| format!("Token ends: {}", list::time(time.checked_mul(MS_PER_SECOND)))),
         );
         context.printer.print(
             || plain::lines(lines.iter().map(|line| printable(line))),
-            || json!({ "user": user, "roles": caller.roles, "endpoints": endpoints, "expires_at": expires_at }),
+            || {
+                json!({
+                    "user": user, "roles": caller.roles, "endpoints": endpoints, "environment": environment,
+                    "expires_at": expires_at,
+                })
+            },
         )
     }
 }

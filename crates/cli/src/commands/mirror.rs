@@ -4,16 +4,19 @@ use std::path::PathBuf;
 
 use clap::Args;
 use folkmoot_client::mirror::{Copied, Mirror, MirrorOptions};
+use folkmoot_client::{Client, Keys};
 use serde_json::json as value;
 use tokio::sync::Mutex;
 
+use super::environment_guard::{self, GuardArgs};
 use crate::client::{ConnectOptions, TlsFlags, credentials, split_endpoints};
 use crate::context::Context;
+use crate::conventions::conventions;
 use crate::failure::{Failure, Result};
 use crate::output::plain;
-use crate::password;
 use crate::signals::StopRequests;
 use crate::values::boolean;
+use crate::{environment, password};
 
 /// Copy keys to another store, and keep them current until Ctrl-C
 ///
@@ -49,6 +52,11 @@ pub struct MakeMirrorArgs {
     /// Delete keys of the destination that are not in the source (experimental)
     #[arg(long, conflicts_with = "rev")]
     delete: bool,
+    #[command(flatten)]
+    guard: GuardArgs,
+    /// Environment in the destination; '' for none [default: that of the source]
+    #[arg(long, value_name = "NAME", value_parser = environment::parse, hide = !conventions().has_environments)]
+    dest_environment: Option<String>,
     /// Maximum number of operations per transaction in the destination
     #[arg(long, value_name = "N", default_value_t = 128)]
     #[arg(value_parser = clap::value_parser!(u32).range(1..))]
@@ -80,6 +88,10 @@ impl MakeMirrorArgs {
         // This may prompt for a password. Do it before installing the signal handlers, so that Ctrl-C can abort the
         // prompt.
         let destination = self.destination(context)?;
+        if self.delete {
+            let surplus = self.guard.unconfirmed(&Keys::prefix(self.options().destination_prefix));
+            environment_guard::confirm(&self.connect(&destination).await?, surplus).await?;
+        }
         let mut stop_requests = StopRequests::listen()?;
 
         // The last source revision that has been fully copied to the destination; negative before the initial copy.
@@ -159,6 +171,11 @@ impl MakeMirrorArgs {
         })
     }
 
+    async fn connect(&self, destination: &ConnectOptions) -> Result<Client> {
+        let name = self.dest_environment.as_deref().unwrap_or(environment::name());
+        Ok(destination.store().await?.in_environment(name)?)
+    }
+
     /// Copies the keys unless `--rev` is given, and then follows their changes. Keeps the last revision that is
     /// completely mirrored in `reached`, and holds `writing` while changes are in flight.
     async fn mirror(
@@ -169,7 +186,7 @@ impl MakeMirrorArgs {
         reached: &mut i64,
     ) -> Result<()> {
         let source = context.store().await?;
-        let destination = destination.store().await?;
+        let destination = self.connect(destination).await?;
         let mirror = Mirror::open(&source, &destination, self.options()).await?;
 
         if self.rev == 0 {

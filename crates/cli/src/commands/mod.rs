@@ -18,6 +18,8 @@ pub mod config;
 pub mod contexts;
 pub mod elect;
 pub mod endpoint;
+pub mod environment;
+mod environment_guard;
 pub mod events;
 pub mod every;
 mod health_check;
@@ -44,6 +46,7 @@ pub mod registry;
 mod remaining;
 pub mod render;
 pub mod role;
+mod service_access;
 pub mod snapshot;
 pub mod statefulset;
 pub mod token;
@@ -75,6 +78,7 @@ pub enum ClientCommand {
     Leader(locks::LeaderArgs),
     Registry(registry::RegistryArgs),
     Instance(instance::InstanceArgs),
+    Environment(environment::EnvironmentArgs),
     Link(Box<link::LinkArgs>),
     Site(link::SiteArgs),
     Config(config::ConfigArgs),
@@ -103,7 +107,69 @@ pub enum ClientCommand {
     Statefulset(statefulset::StatefulsetArgs),
 }
 
+/// What a command works on.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Reach {
+    /// The keys of the selected environment.
+    Environment,
+    /// What all environments share. The command ignores the selected one.
+    Cluster,
+}
+
 impl ClientCommand {
+    /// Returns what the command works on. There's no default, so a new command doesn't compile until it's listed.
+    #[deny(clippy::wildcard_enum_match_arm)]
+    pub fn reach(&self) -> Reach {
+        match self {
+            Self::Import(args) if !args.is_from_etcd() => Reach::Environment,
+            Self::Put(_)
+            | Self::Get(_)
+            | Self::Del(_)
+            | Self::History(_)
+            | Self::Undo(_)
+            | Self::Txn(_)
+            | Self::Watch(_)
+            | Self::Lock(_)
+            | Self::Elect(_)
+            | Self::Every(_)
+            | Self::Job(_)
+            | Self::Queue(_)
+            | Self::Locks(_)
+            | Self::Leader(_)
+            | Self::Registry(_)
+            | Self::Instance(_)
+            | Self::Environment(_)
+            | Self::Link(_)
+            | Self::Site(_)
+            | Self::Config(_)
+            | Self::Render(_)
+            | Self::Problem(_)
+            | Self::Events(_)
+            | Self::MakeMirror(_)
+            | Self::Check(_)
+            | Self::Role(_)
+            | Self::Whoami(_) => Reach::Environment,
+            Self::Compact(_)
+            | Self::Lease(_)
+            | Self::Member(_)
+            | Self::Endpoint(_)
+            | Self::Inspect(_)
+            | Self::Top(_)
+            | Self::Alarm(_)
+            | Self::Defrag(_)
+            | Self::Convert(_)
+            | Self::MoveLeader(_)
+            | Self::Token(_)
+            | Self::Upgrade(_)
+            | Self::Snapshot(_)
+            | Self::Backup(_)
+            | Self::Import(_)
+            | Self::User(_)
+            | Self::Auth(_)
+            | Self::Statefulset(_) => Reach::Cluster,
+        }
+    }
+
     /// Returns whether the command waits, follows or holds without a time limit of its own.
     fn is_long_running(&self) -> bool {
         match self {
@@ -149,6 +215,7 @@ impl ClientCommand {
             Self::Leader(args) => args.run(context).await,
             Self::Registry(args) => args.run(context).await,
             Self::Instance(args) => args.run(context).await,
+            Self::Environment(args) => args.run(context).await,
             Self::Link(args) => args.run(context).await,
             Self::Site(args) => args.run(context).await,
             Self::Config(args) => args.run(context).await,

@@ -5,6 +5,7 @@ use folkmoot_client::permissions::{self, RecipePermission};
 
 use super::role::print_change;
 use crate::context::Context;
+use crate::environment;
 use crate::failure::Result;
 
 /// Grant a role the permissions for locks, elections, jobs, queues, the registry or configurations
@@ -88,6 +89,6 @@ impl PermitArgs {
 
         let store = context.store().await?;
         let header = permissions::permit(&store, &self.role, &wanted, &self.key_prefix).await?;
-        print_change(context, format!("Role {} updated", self.role), header)
+        print_change(context, environment::named_in(&format!("Role {} updated", self.role)), header)
     }
 }

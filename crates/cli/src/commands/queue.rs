@@ -13,8 +13,9 @@ use serde_json::{Value, json};
 use super::catalog::recipe_names;
 use super::kv::value_from_stdin;
 use crate::context::Context;
+use crate::environment;
 use crate::failure::{Failure, Result};
-use crate::output::{list, note, plain};
+use crate::output::{list, note, note_with_environment, plain};
 
 const MESSAGE_TITLES: [&str; 7] = ["ID", "STATE", "BYTES", "ATTEMPTS", "SINCE", "NEXT", "ERROR"];
 
@@ -195,7 +196,10 @@ impl ShowArgs {
         ids.extend(store.message_ids(name, self.limit).await?);
         let QueueStatus { messages, dead, .. } = store.queue_status(name).await?;
         if ids.is_empty() {
-            note(&format!("queue is empty, `folkmoot queue list` shows all queues; name={name:?}"));
+            note_with_environment(&format!(
+                "queue is empty, `folkmoot queue list{}` shows all queues; name={name:?}",
+                environment::flag()
+            ));
         } else if self.limit > 0 && messages.max(dead) > u64::from(self.limit) {
             note(&format!(
                 "only the oldest are shown, raise --limit for more; messages={messages} dead={dead}"
@@ -237,7 +241,9 @@ async fn print_queues(context: &Context, store: &Client, prefix: &str) -> Result
     }
 
     if rows.is_empty() {
-        note("no queue found; for the queues of a client with a namespace, pass --key-prefix");
+        note_with_environment(
+            "no queue found; for the queues of a client with a namespace, pass --key-prefix",
+        );
     }
 
     let titles = ["NAME", "MESSAGES", "HELD", "RETRYING", "DEAD"];

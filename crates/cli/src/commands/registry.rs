@@ -15,10 +15,11 @@ use serde_json::{Value, json as value};
 
 use super::health_check::HealthCheckArgs;
 use super::lock::release_in_time;
+use super::service_access::{AddArgs, DeleteArgs};
 use crate::child::{ChildArgs, Running, outcome};
 use crate::context::Context;
 use crate::failure::{Failure, Result};
-use crate::output::{list, log_warnings, note, note_empty, plain};
+use crate::output::{list, log_warnings, note, note_empty, note_with_environment, plain};
 use crate::signals::StopRequests;
 use crate::values::duration_or_zero;
 
@@ -27,7 +28,7 @@ const SERVICE_TITLES: [&str; 9] =
 const INSTANCE_TITLES: [&str; 9] =
     ["ID", "ADDRESS", "HEALTH", "WEIGHT", "ZONE", "VERSION", "ATTRIBUTES", "SINCE", "REASON"];
 
-/// Register, list and drain instances of services
+/// Add, list and drain services; also spelled `service`
 #[derive(Args)]
 pub struct RegistryArgs {
     #[command(subcommand)]
@@ -42,6 +43,8 @@ pub struct RegistryArgs {
 
 #[derive(Subcommand)]
 enum RegistryCommand {
+    Add(AddArgs),
+    Delete(DeleteArgs),
     Register(Box<RegisterArgs>),
     /// List the services with the health of their instances, or the instances of one service
     ///
@@ -232,6 +235,8 @@ impl RegistryArgs {
         let registry = async { Ok::<_, Failure>(context.store().await?.registry(&namespace)) };
 
         match self.command {
+            RegistryCommand::Add(args) => args.run(context, &namespace).await,
+            RegistryCommand::Delete(args) => args.run(context).await,
             RegistryCommand::Register(args) => {
                 let begin = async {
                     // A service may start before the store.
@@ -254,7 +259,7 @@ impl RegistryArgs {
                 log_warnings();
                 let services = context.store().await?.service_summaries().await?;
                 if services.is_empty() {
-                    note("no services in any namespace");
+                    note_with_environment("no services in any namespace");
                 }
                 print_services(context, &services)
             }
@@ -335,7 +340,9 @@ impl RegisterArgs {
         let reason_of_loss = async {
             loop {
                 match events.next().await {
-                    Some(RegistrationEvent::Reregistered { epoch: 1 }) => note("instance registered"),
+                    Some(RegistrationEvent::Reregistered { epoch: 1 }) => {
+                        note_with_environment("instance registered")
+                    }
                     Some(RegistrationEvent::Reregistered { .. }) => {
                         note("instance registered again: its session was lost or its key deleted");
                     }
@@ -572,7 +579,7 @@ async fn list(context: &Context, registry: &Registry, namespace: &str, service: 
         match tokio::time::timeout(context.connect.command_timeout, registry.services()).await {
             Ok(Ok(names)) if names.is_empty() => note_no_services(context, namespace).await?,
             Ok(names) => note_empty(&fact, "services", names),
-            Err(_) => note(&fact),
+            Err(_) => note_with_environment(&fact),
         }
         note("the argument is a service; -n NAMESPACE selects a namespace, and -A lists all");
     }

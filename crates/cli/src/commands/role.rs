@@ -4,7 +4,8 @@ use std::os::unix::ffi::OsStrExt as _;
 
 use bytes::Bytes;
 use clap::{Args, Subcommand, ValueEnum};
-use folkmoot_client::Keys;
+use folkmoot_client::permissions::stored_range;
+use folkmoot_client::{Client, Keys};
 use folkmoot_proto::authpb::Permission;
 use folkmoot_proto::authpb::permission::Type;
 use folkmoot_proto::etcdserverpb::{
@@ -17,6 +18,7 @@ use super::permit::PermitArgs;
 use super::remaining::Revocation;
 use crate::context::Context;
 use crate::conventions::conventions;
+use crate::environment;
 use crate::failure::Result;
 use crate::output::{fields, json, list, plain};
 
@@ -25,6 +27,8 @@ const ZERO: &[u8] = b"\0";
 const ROLE_MISSING: &str = "etcdserver: role name not found";
 
 /// Manage roles and their permissions
+///
+/// Roles belong to the cluster. With an environment, the keys that you grant and revoke are those within it.
 #[derive(Args)]
 pub struct RoleArgs {
     #[command(subcommand)]
@@ -146,15 +150,19 @@ impl RoleArgs {
             RoleCommand::Permit(args) => args.run(context).await,
             RoleCommand::GrantPermission { role: name, permission, interval, consent } => {
                 consent.check(&interval)?;
-                let text = format!("Role {name} updated");
-                let (key, range_end) = range(&interval)?;
+                let text = environment::named_in(&format!("Role {name} updated"));
+                let keys = interval.keys()?;
+                let store = context.store().await?;
+                let (key, range_end) = range(&store, &keys);
                 let perm = Some(Permission { perm_type: Type::from(permission).into(), key, range_end });
                 let request = AuthRoleGrantPermissionRequest { name, perm };
-                grant(context, request, text).await
+                grant(context, &store, request, text).await
             }
             RoleCommand::RevokePermission { role, interval } => {
-                let (key, range_end) = range(&interval)?;
-                let given = interval.key.as_bytes();
+                let keys = interval.keys()?;
+                let store = context.store().await?;
+                let (key, range_end) = range(&store, &keys);
+                let given = if store.environment().is_some() { &key[..] } else { interval.key.as_bytes() };
                 let what = if range_end.is_empty() {
                     concat(&[b"key ", given])
                 } else {
@@ -167,7 +175,6 @@ impl RoleArgs {
                     key: key.clone(),
                     range_end: range_end.clone(),
                 };
-                let store = context.store().await?;
                 let revoke = async {
                     print_change(
                         context,
@@ -184,8 +191,12 @@ impl RoleArgs {
 }
 
 /// Grants a permission. It replaces the role's permission for the same keys, and so may take access away.
-async fn grant(context: &Context, request: AuthRoleGrantPermissionRequest, text: String) -> Result<()> {
-    let store = context.store().await?;
+async fn grant(
+    context: &Context,
+    store: &Client,
+    request: AuthRoleGrantPermissionRequest,
+    text: String,
+) -> Result<()> {
     let role = request.name.clone();
     let mut is_narrower = false;
     if let Some(new) = request.perm.as_ref().filter(|new| new.perm_type() != Type::Readwrite)
@@ -198,7 +209,7 @@ async fn grant(context: &Context, request: AuthRoleGrantPermissionRequest, text:
 
     let change =
         async { print_change(context, text, store.messages().role_grant_permission(request).await?.header) };
-    if is_narrower { Revocation::Role(&role).run(&store, change).await } else { change.await }
+    if is_narrower { Revocation::Role(&role).run(store, change).await } else { change.await }
 }
 
 async fn print_roles(context: &Context) -> Result<()> {
@@ -262,12 +273,12 @@ pub fn print_change(context: &Context, text: impl AsRef<[u8]>, header: Option<Re
     )
 }
 
-/// Returns the range of a permission.
-fn range(interval: &IntervalArgs) -> Result<(Bytes, Bytes)> {
-    let (key, range_end) = interval.keys()?.bounds();
+/// Returns the range of a permission, within the environment of `store`.
+fn range(store: &Client, keys: &Keys) -> (Bytes, Bytes) {
+    let (key, range_end) = stored_range(store, keys);
     // The store rejects an empty key in a permission. Use `\0`, the smallest valid key, instead.
     let key = if key.is_empty() { Bytes::from_static(ZERO) } else { key };
-    Ok((key, range_end))
+    (key, range_end)
 }
 
 /// Concatenates byte strings. Output is built as bytes because keys need not be UTF-8.

@@ -68,7 +68,9 @@ impl Names {
 
         let read = move || -> Result<Vec<String>> {
             let no_prompt = |_: &str| Err(Failure::usage("password missing"));
-            let mut connect = globals.connect_in(globals.selection()?.as_ref(), no_prompt)?;
+            let selection = globals.selection()?;
+            let environment = globals.environment(selection.as_ref())?.unwrap_or_default();
+            let mut connect = globals.connect_in(selection.as_ref(), no_prompt)?;
             // Tab must not run a command that hasn't been entered yet, or leave one behind at the timeout.
             if matches!(connect.password_origin, Some(PasswordOrigin::Command(_))) {
                 return Ok(Vec::new());
@@ -77,7 +79,7 @@ impl Names {
             connect.login = None;
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
             runtime.block_on(async {
-                let store = connect.store().await?.namespace(&key_prefix);
+                let store = connect.store().await?.in_environment(&environment)?.namespace(&key_prefix);
                 Ok(self.request(&store, &prefix).await?)
             })
         };

@@ -14,9 +14,9 @@ use crate::conventions::conventions;
 use crate::failure::{EtcdExit, Failure, Result};
 use crate::named_contexts::PATH_VARIABLE;
 use crate::output::{Format, Printer};
-use crate::password;
 use crate::values::{boolean, duration_or_zero};
 use crate::variables::{VARIABLE_PREFIXES, flag_or_variable, from_environment};
+use crate::{environment, password};
 
 mod etcdctl_flags;
 mod selection;
@@ -39,6 +39,10 @@ pub struct Globals {
     /// Saved cluster and login to use, see `folkmoot context` [default: the current context]
     #[arg(long, global = true, value_name = "NAME", hide = !conventions().has_named_contexts)]
     context: Option<String>,
+    /// Environment to work in, such as prod; '' for none [default: that of the context, or none]
+    #[arg(long, global = true, value_name = "NAME", value_parser = environment::parse)]
+    #[arg(hide = !conventions().has_environments)]
+    environment: Option<String>,
     /// Output format: json, simple, table for lists, or fields as in etcdctl [default: table or simple]
     #[arg(short, long, global = true, value_name = "FORMAT", hide_possible_values = true)]
     write_out: Option<Format>,

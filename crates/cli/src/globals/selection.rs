@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use super::Globals;
 use crate::client::{ConnectOptions, PasswordOrigin, split_endpoints};
 use crate::conventions::conventions;
+use crate::environment;
 use crate::failure::{Failure, Result};
 use crate::named_contexts::{ContextsFile, LoginHandle, NAME_VARIABLE, NamedContext};
 use crate::output::note;
@@ -75,10 +76,40 @@ impl Globals {
         )))
     }
 
+    /// Returns the first environment that is set: by the flag, by the context in `--context`, by the variable, or by
+    /// any other context.
+    pub fn environment(&self, selection: Option<&Selection>) -> Result<Option<String>> {
+        if !conventions().has_environments {
+            let refusal = Failure::usage("etcd's tools have no environments, run this command as folkmoot");
+            return if self.environment.is_some() { Err(refusal) } else { Ok(None) };
+        }
+
+        let saved = self.environment_to_save(selection);
+        if self.environment.is_none() && (saved.is_none() || self.context.is_none()) {
+            return Ok(environment::from_variable().map_err(Failure::usage)?.or(saved));
+        }
+        Ok(self.environment.clone().or(saved))
+    }
+
+    /// Returns the environment that a context gets: that of the flag, or else the one that it has.
+    pub fn environment_to_save(&self, selection: Option<&Selection>) -> Option<String> {
+        let name = self.environment.clone().or_else(|| selection?.context.environment.clone());
+        name.filter(|name| !name.is_empty())
+    }
+
+    /// Like [`Globals::selection`], but ignores a file that is damaged and not needed.
+    pub fn usable_selection(&self) -> Result<Option<Selection>> {
+        self.selection().or_else(|failure| if self.can_ignore(&failure) { Ok(None) } else { Err(failure) })
+    }
+
+    fn can_ignore(&self, failure_of_selection: &Failure) -> bool {
+        !failure_of_selection.is_usage() && self.is_explicit()
+    }
+
     /// Like [`Globals::selection`], but warns of a file that is unsafe, or that is damaged and not needed.
     pub(super) fn selection_with_warnings(&self) -> Result<Option<Selection>> {
         let selection = match self.selection() {
-            Err(failure) if !failure.is_usage() && self.is_explicit() => {
+            Err(failure) if self.can_ignore(&failure) => {
                 note(&format!("continuing without a context: {}", failure.message()));
                 None
             }
@@ -149,7 +180,7 @@ impl Globals {
         if self.password_file.is_some() && self.user.is_none() {
             return Err(Failure::usage("--password-file requires --user"));
         }
-        named_context(&self.connect(|_| None, |_| Ok(String::new()))?)
+        named_context(&self.connect(|_| None, |_| Ok(String::new()))?, self.environment_to_save(None))
     }
 
     fn has_user_flag(&self) -> bool {
@@ -179,7 +210,7 @@ fn option_of(context: &NamedContext, name: &str) -> Option<String> {
 }
 
 /// Returns the context that stands for these options, without a login.
-pub fn named_context(connect: &ConnectOptions) -> Result<NamedContext> {
+pub fn named_context(connect: &ConnectOptions, environment: Option<String>) -> Result<NamedContext> {
     let (user, password) = connect.credentials.clone().unzip();
     if connect.token.is_some() || password.is_some_and(|password| !password.is_empty()) {
         return Err(Failure::usage(
@@ -200,6 +231,7 @@ pub fn named_context(connect: &ConnectOptions) -> Result<NamedContext> {
     let stored = |path: Option<PathBuf>| path.as_deref().map(absolute_text).transpose();
     Ok(NamedContext {
         endpoints: connect.endpoints.clone(),
+        environment,
         requires_tls: connect.tls.is_some(),
         skips_tls_verify: tls.skip_verify,
         cacert: stored(tls.authorities)?,
@@ -217,10 +249,15 @@ fn absolute_text(path: &Path) -> Result<String> {
     text.map_err(|path| Failure::usage(format!("a context stores only paths in UTF-8; path={path:?}")))
 }
 
-/// Returns the options whose variables replace the cluster or the user of the current context.
+/// Returns the options whose variables replace the cluster, the environment or the user of the current context.
 pub fn overriding_variables(name: &str, context: &NamedContext) -> Vec<&'static str> {
     let endpoints = split_endpoints(&from_environment("ENDPOINTS").unwrap_or_default());
+    let other_environment = environment::from_variable().ok().flatten();
     let options = [
+        (
+            "environment",
+            other_environment.zip(context.environment.as_ref()).is_some_and(|(other, own)| other != *own),
+        ),
         ("context", context_variable().is_some_and(|other| other != name)),
         ("endpoints", !context.covers(&endpoints)),
         ("discovery-srv", from_environment("DISCOVERY_SRV").is_some()),

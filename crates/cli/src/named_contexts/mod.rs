@@ -45,6 +45,9 @@ pub struct NamedContexts {
 #[serde(default, deny_unknown_fields)]
 pub struct NamedContext {
     pub endpoints: Vec<String>,
+    /// Omitted when unset, so that releases without environments can still read the file.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub environment: Option<String>,
     pub requires_tls: bool,
     pub skips_tls_verify: bool,
     pub cacert: Option<String>,

@@ -10,6 +10,7 @@ use folkmoot_text::for_terminal;
 use serde_json::Value;
 
 use crate::conventions::conventions;
+use crate::environment;
 use crate::failure::Result;
 use crate::output::fields::Fields;
 
@@ -42,16 +43,21 @@ pub fn note(text: &str) {
     stderr::write(for_terminal(line.as_bytes()).as_bytes());
 }
 
+/// Like [`note`], but names the environment, as a line about something missing should.
+pub fn note_with_environment(text: &str) {
+    note(&environment::named_in(text));
+}
+
 /// Prints `fact` about an empty result to standard error, followed by `kind=` and the names that do exist. If `names`
 /// is an error, as for a user who may not list them, prints only the fact.
 pub fn note_empty(fact: &str, kind: &str, names: folkmoot_client::Result<Vec<String>>) {
     let mut names = names.unwrap_or_default();
     if names.is_empty() {
-        note(fact);
+        note_with_environment(fact);
         return;
     }
     names.truncate(NAMES_MAX);
-    note(&list::printable(&format!("{fact}; {kind}={}", names.join(","))));
+    note_with_environment(&list::printable(&format!("{fact}; {kind}={}", names.join(","))));
 }
 
 /// Writes the warnings of the library to standard error. It reports outages and failed runs only there.

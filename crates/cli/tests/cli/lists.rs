@@ -14,7 +14,7 @@ const LISTS: [(&str, &str); 24] = [
     ("config history shop", "RELEASE TIME AUTHOR KIND STATE ITEMS MESSAGE"),
     ("config list", "NAMESPACE RELEASE TIME AUTHOR KIND READERS"),
     ("config readers shop", "ID USER PROCESS LABELS RELEASE STATE REASON"),
-    ("context list", "NAME CURRENT ENDPOINTS USER"),
+    ("context list", "NAME CURRENT ENDPOINTS USER ENVIRONMENT"),
     ("endpoint hashkv", "ENDPOINT HASH HASH REVISION"),
     ("endpoint health", "ENDPOINT HEALTH TOOK ERROR"),
     (

@@ -10,6 +10,7 @@ use folkmoot_agent::consul::import::{Category, Finding, Import, Options, Report}
 use folkmoot_diagnosis::text::printable;
 
 use crate::context::Context;
+use crate::environment;
 use crate::failure::Result;
 use crate::output::{note, plain};
 use crate::progress::Progress;
@@ -69,7 +70,8 @@ impl ConsulArgs {
 
         import.run(count_keys("Copying")).await?;
         note(&format!(
-            "The keys are copied and verified. Next, start the agents with --kv-prefix {} --kv-writes",
+            "The keys are copied and verified. Next, start the agents with{} --kv-prefix {} --kv-writes",
+            environment::flag(),
             self.kv_prefix
         ));
         Ok(())

@@ -34,7 +34,7 @@ use super::config::{BatchArgs, ReaderArgs};
 use crate::child::{CredentialArgs, Running};
 use crate::context::Context;
 use crate::failure::{Failure, Result};
-use crate::output::{self, Printer, note};
+use crate::output::{self, Printer, note, note_with_environment};
 use crate::signals::StopRequests;
 use crate::values::duration;
 
@@ -377,7 +377,7 @@ impl RenderArgs {
                 }
                 return Err(unwritable(file, error));
             }
-            note(&format!("wrote {}", file.display()));
+            note_with_environment(&format!("wrote {}", file.display()));
         }
         Ok(previous)
     }

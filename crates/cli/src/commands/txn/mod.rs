@@ -4,6 +4,7 @@ use std::io::{self, IsTerminal as _};
 
 use clap::Args;
 
+use super::environment_guard::{self, GuardArgs};
 use crate::context::Context;
 use crate::failure::{EtcdExit, Result};
 use crate::input;
@@ -43,16 +44,21 @@ pub struct TxnArgs {
     #[arg(short, long, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     #[arg(value_parser = boolean)]
     interactive: Option<bool>,
+    #[command(flatten)]
+    guard: GuardArgs,
 }
 
 impl TxnArgs {
     pub(super) async fn run(self, context: &Context) -> Result<()> {
         let is_interactive = self.interactive.unwrap_or_else(|| io::stdin().is_terminal());
         let input = if is_interactive { prompt_for()? } else { input::text()? };
-        let request = text::parse(input.as_bytes())
+        let (request, deletions) = text::parse(input.as_bytes())
             .map_err(|failure| failure.with_etcd_exit(EtcdExit::InvalidInput))?;
 
-        let response = context.store().await?.commit(request).await?;
+        let store = context.store().await?;
+        environment_guard::confirm(&store, deletions.iter().filter_map(|keys| self.guard.unconfirmed(keys)))
+            .await?;
+        let response = store.commit(request).await?;
         context.printer.print_response(
             || plain::txn(&response, context.printer.is_hex()),
             || fields::txn(&response),

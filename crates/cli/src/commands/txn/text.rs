@@ -17,7 +17,7 @@
 //! runs.
 
 use clap::Parser;
-use folkmoot_client::{Compare, Is, Op, Txn};
+use folkmoot_client::{Compare, Is, Keys, Op, Txn};
 
 use crate::commands::kv::{DelArgs, GetArgs, PutArgs};
 use crate::failure::{Failure, Result};
@@ -32,11 +32,11 @@ enum Operation {
     Del(DelArgs),
 }
 
-/// Parses a transaction.
+/// Parses a transaction. Also returns the keys of environments that it could delete without consent.
 ///
 /// # Errors
 /// Returns a usage error that names the invalid line.
-pub fn parse(text: &[u8]) -> Result<Txn> {
+pub fn parse(text: &[u8]) -> Result<(Txn, Vec<Keys>)> {
     let mut lines = text.split_inclusive(|&byte| byte == b'\n').zip(1..).map(Line::new);
     let conditions = take_list(&mut lines).terminated("conditions")?;
     let success = take_list(&mut lines).terminated("success requests")?;
@@ -49,13 +49,20 @@ pub fn parse(text: &[u8]) -> Result<Txn> {
     for line in conditions {
         txn = txn.when(line.parse(compare)?);
     }
+
+    let mut unconfirmed = Vec::new();
+    let mut request = |line: Line<'_>| -> Result<Op> {
+        let (op, keys) = line.parse(operation)?;
+        unconfirmed.extend(keys);
+        Ok(op)
+    };
     for line in success {
-        txn = txn.and_then(line.parse(operation)?);
+        txn = txn.and_then(request(line)?);
     }
     for line in failure {
-        txn = txn.or_else(line.parse(operation)?);
+        txn = txn.or_else(request(line)?);
     }
-    Ok(txn)
+    Ok((txn, unconfirmed))
 }
 
 /// A line without the whitespace around it.
@@ -160,13 +167,15 @@ fn split_at_byte(text: &[u8], byte: u8) -> Option<(&[u8], &[u8])> {
     Some((&text[..at], &text[at + 1..]))
 }
 
-/// Parses an operation such as `put key "a value" --lease=1f`.
-fn operation(line: &[u8]) -> std::result::Result<Op, String> {
+/// Parses an operation such as `put key "a value" --lease=1f`. Also returns [`DelArgs::unconfirmed`].
+fn operation(line: &[u8]) -> std::result::Result<(Op, Option<Keys>), String> {
     let invalid = |reason: &str| format!("invalid request: {}: {reason}", line.escape_ascii());
     let op = match command_line::parse_input(line).map_err(|reason| invalid(&reason))? {
-        Operation::Get(args) => args.request().map(Op::Get),
-        Operation::Del(args) => args.request().map(Op::Delete),
-        Operation::Put(args) => args.request(|| Err(Failure::usage("put requires a value"))).map(Op::Put),
+        Operation::Get(args) => args.request().map(|get| (Op::Get(get), None)),
+        Operation::Del(args) => args.request().map(|delete| (Op::Delete(delete), args.unconfirmed())),
+        Operation::Put(args) => {
+            args.request(|| Err(Failure::usage("put requires a value"))).map(|put| (Op::Put(put), None))
+        }
     };
     op.map_err(|failure| invalid(failure.message()))
 }

@@ -4,12 +4,16 @@ use folkmoot_client::{Delete, Get, Keys, Put};
 
 use super::*;
 
+fn parse(text: &[u8]) -> Result<Txn> {
+    super::parse(text).map(|(txn, _)| txn)
+}
+
 fn only_compare(line: &str) -> Compare {
     compare(line.as_bytes()).expect(line)
 }
 
 fn only_request(line: &str) -> Op {
-    operation(line.as_bytes()).expect(line)
+    operation(line.as_bytes()).expect(line).0
 }
 
 fn refusal(text: &str) -> String {
