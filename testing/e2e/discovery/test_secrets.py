@@ -379,6 +379,54 @@ def test_cf_24_a_ciphertext_of_another_namespace_is_refused_unless_it_is_copied_
     assert not has_mark(shop.all_keys())
 
 
+def test_cf_24_a_copy_to_another_environment_keeps_its_secrets_and_takes_others_only_on_request(stage):
+    shop = Shop(stage)
+    key = shop.key
+    prod, from_outside = "--environment=prod", "--from-environment="
+    shop.run("set shop _.yaml", f"db:\n  port: 1\n  password: {MARK}\ntoken: {MARK}-1\n")
+
+    def values():
+        return json.loads(shop.run("get shop --tree --show-secrets", prod, key.flag))
+
+    assert 'environment="prod"' in shop.refuses("diff shop --against-environment=prod")
+    assert "are the same" in shop.refuses("copy shop")
+    assert "lowercase" in shop.refuses("copy shop --from-environment=Prod")
+    assert "no recipients" in shop.refuses("copy shop --with-secrets", prod, from_outside, key.flag)
+    assert '["db.password", "token"]' in shop.run("copy shop --recipients", key.public, prod, from_outside)
+    assert values() == {"db": {"port": 1}}
+    assert "copy of shop, release 3" in shop.run("history shop", prod)
+    foreign = shop.run("encrypt shop", text="x").strip()
+    assert "this environment" in shop.refuses("set shop token", foreign, prod, key.flag)
+
+    shop.run("copy-secret shop shop token", prod, from_outside, key.flag)
+    shop.run("set shop db.password own", prod)
+    revision = shop.run("copy shop --dry-run", prod, from_outside).split()[-1]
+    shop.run("set shop db.port 2")
+    assert "source has changed" in shop.refuses("copy shop --rev", revision, prod, from_outside)
+    assert "keeps its own secrets" in shop.run("copy shop --with-secrets", prod, from_outside, key.flag)
+    assert "nothing changed" in shop.run("copy shop", prod, from_outside)
+    assert MARK not in shop.output
+    assert values() == {"db": {"port": 2, "password": "own"}, "token": f"{MARK}-1"}
+
+    # Only a key shows that the tokens are equal.
+    assert shop.refuses("diff shop --against-environment=prod").count("(changed)") == 2
+    assert shop.refuses("diff shop --against-environment=prod", key.flag).count("(changed)") == 1
+    shop.run("copy shop outlet --from-environment=prod --with-secrets --recipients", key.public, key.flag)
+    assert not shop.run("diff shop --against=outlet --against-environment=", prod, key.flag)
+    assert not has_mark(shop.all_keys())
+
+
+def test_plain_keys_show_no_marked_secret_of_an_environment(stage):
+    shop = Shop(stage, is_encrypted=False)
+    shop.run("set shop token", MARK)
+    shop.run("copy shop --from-environment= --environment=prod --dry-run")
+    shop.run("copy shop --from-environment= --environment=prod")
+    path = ".folkmoot/environments/prod/config/shop/items/".split("/")
+    for end in range(1, len(path)):
+        assert "token" in shop.run("get", "/".join(path[:end]) + "/")
+    assert MARK not in shop.output
+
+
 def test_a_publisher_sees_why_a_command_failed_in_spite_of_secrets(stage):
     shop = Shop(stage)
     shop.run("set shop token one")

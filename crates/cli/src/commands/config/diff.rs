@@ -9,7 +9,7 @@ use serde_json::json;
 use similar::{Algorithm, ChangeTag};
 
 use super::encryption::KeyFileArgs;
-use super::{SecretArgs, content, folder, note_missing};
+use super::{SecretArgs, content, folder, note_missing, other_side};
 use crate::context::Context;
 use crate::failure::{Failure, Result};
 use crate::output::{list, log_warnings, plain};
@@ -17,7 +17,7 @@ use crate::output::{list, log_warnings, plain};
 /// Time limit for finding a short diff. After it, the remaining lines are reported as replaced.
 const DIFF_TIME_MAX: Duration = Duration::from_secs(1);
 
-/// Compare releases or namespaces, or the store with files: - marks old lines, + new ones
+/// Compare releases, namespaces or environments, or the store with files: - marks old lines, + new ones
 ///
 /// Exit codes for a namespace, a folder or a file: 0 equal, 1 different, 2 error.
 #[derive(Args)]
@@ -26,7 +26,8 @@ Examples:
   folkmoot config diff gateway                     the newest release
   folkmoot config diff gateway 7                   all changes since release 7
   folkmoot config diff gateway 7 9
-  folkmoot config diff staging --against prod      - is prod, + is staging
+  folkmoot config diff gateway --against edge      - is edge, + is gateway
+  folkmoot config diff gateway --environment staging --against-environment prod
   folkmoot config diff gateway deploy/gateway      what `config apply` would do
   folkmoot config diff gateway limits.yaml limits.yaml
   sed s/10/20/ limits.yaml | folkmoot config diff gateway limits.yaml -")]
@@ -40,6 +41,9 @@ pub(super) struct DiffArgs {
     /// Compare with the items of this namespace, as the old ones
     #[arg(long, value_name = "NAMESPACE", conflicts_with_all = ["old", "new"])]
     against: Option<String>,
+    /// Take the old items from this environment; '' for none
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["old", "new"])]
+    against_environment: Option<String>,
     /// With a folder, also compare the schema with this file (experimental)
     #[arg(long, value_name = "FILE", requires = "old", conflicts_with = "new")]
     schema: Option<PathBuf>,
@@ -51,8 +55,8 @@ pub(super) struct DiffArgs {
 
 impl DiffArgs {
     pub async fn run(self, context: &Context) -> Result<()> {
-        if let Some(base) = &self.against {
-            return exit_like_diff(self.compare_namespaces(context, base).await);
+        if self.against.is_some() || self.against_environment.is_some() {
+            return exit_like_diff(self.compare_namespaces(context).await);
         }
 
         // Arguments that are numbers, or absent, select releases. Others name an item and a file.
@@ -102,12 +106,14 @@ impl DiffArgs {
         Ok(())
     }
 
-    /// Prints how the namespace differs from `base`, and returns whether their items are equal.
-    async fn compare_namespaces(&self, context: &Context, base: &str) -> Result<bool> {
+    /// Prints how the namespace differs from the other one, and returns whether their items are equal.
+    async fn compare_namespaces(&self, context: &Context) -> Result<bool> {
         log_warnings();
         let store = context.store().await?;
-        let config = store.config(&self.namespace);
-        let changes = config.diff_against(&store.config(base), self.secrets.show_secrets).await?;
+        let config = self.key.apply(store.config(&self.namespace));
+        let other = other_side(&store, self.against_environment.as_deref())?;
+        let base = other.config(self.against.as_ref().unwrap_or(&self.namespace));
+        let changes = config.diff_against(&base, self.secrets.show_secrets).await?;
         print(context, &changes)?;
         Ok(changes.is_empty())
     }

@@ -1,6 +1,7 @@
 //! Configuration: the commands below `config`.
 
 mod check_period;
+mod copy;
 mod diff;
 mod encryption;
 mod environment;
@@ -55,6 +56,7 @@ enum ConfigCommand {
     Status(status::StatusCommand),
     #[command(flatten)]
     Encryption(encryption::EncryptionCommand),
+    Copy(copy::CopyArgs),
     Diff(diff::DiffArgs),
     Exec(exec::ExecArgs),
 }
@@ -70,6 +72,7 @@ impl ConfigArgs {
             ConfigCommand::Publish(command) => command.run(context).await,
             ConfigCommand::Status(command) => command.run(context).await,
             ConfigCommand::Encryption(command) => command.run(context).await,
+            ConfigCommand::Copy(args) => args.run(context).await,
             ConfigCommand::Diff(args) => args.run(context).await,
             ConfigCommand::Exec(args) => args.run(context).await,
         }
@@ -203,6 +206,11 @@ async fn note_missing(store: &Client, things: &str) {
 
 fn no_item(path: &str) -> Failure {
     Failure::new(format!("no such item or value; path={path:?}"))
+}
+
+/// Returns the client for the other side of a comparison or a copy, which by default lies in the same environment.
+fn other_side(store: &Client, environment: Option<&str>) -> Result<Client> {
+    Ok(environment.map_or_else(|| Ok(store.clone()), |name| store.in_environment(name))?)
 }
 
 /// Reads a text file, or standard input if the path is `-`.

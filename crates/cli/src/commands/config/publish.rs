@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::encryption::{KeyFileArgs, PinArgs};
 use super::wait::WaitArgs;
-use super::{LookupArgs, attribute, content, diff, folder, no_item, status, unreadable};
+use super::{LookupArgs, attribute, content, diff, folder, no_item, other_side, status, unreadable};
 use crate::commands::kv::value_from_stdin;
 use crate::context::Context;
 use crate::failure::{Failure, Result};
@@ -73,13 +73,15 @@ Examples:
         #[command(flatten)]
         change: ChangeArgs,
     },
-    /// Copy an encrypted secret to another namespace
+    /// Copy an encrypted secret to another namespace or environment
     ///
     /// A ciphertext is valid only in its own namespace, so this decrypts it with your key and encrypts it
     /// for the destination's recipients. The destination's schema cannot check it.
     #[command(after_help = "\
 Examples:
-  folkmoot config copy-secret shop billing db.password --age-key-file shop.key")]
+  folkmoot config copy-secret shop billing db.password --age-key-file shop.key
+  folkmoot config copy-secret shop shop db.password --environment prod \\
+        --from-environment staging --age-key-file staging.key")]
     CopySecret {
         /// Configuration namespace that has the secret
         source: String,
@@ -89,6 +91,9 @@ Examples:
         path: String,
         /// Dotted path or item in the destination [default: the same]
         new_path: Option<String>,
+        /// Environment of the source; '' for none [default: that of the destination]
+        #[arg(long, value_name = "NAME")]
+        from_environment: Option<String>,
         #[command(flatten)]
         lookup: LookupArgs,
         #[command(flatten)]
@@ -246,14 +251,14 @@ pub(super) struct PreviewArgs {
     show_secrets: bool,
     /// Reject the change if the namespace was modified after this revision, as printed by --dry-run or get -w json
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(i64).range(1..))]
-    rev: Option<i64>,
+    pub rev: Option<i64>,
 }
 
 /// Options of a release that changes items.
 #[derive(Args)]
 pub(super) struct ChangeArgs {
     #[command(flatten)]
-    release: ReleaseArgs,
+    pub release: ReleaseArgs,
     /// Roll out only to readers with this label, or with id=ID; if repeated, all must match
     #[arg(long, value_name = "NAME=VALUE", value_parser = attribute)]
     label: Vec<(String, String)>,
@@ -265,12 +270,12 @@ pub(super) struct ChangeArgs {
     schema: Option<PathBuf>,
     /// Replace the recipients of the secrets in the same release; public age keys, with commas (experimental)
     #[arg(long, value_name = "KEYS", value_delimiter = ',')]
-    recipients: Vec<String>,
+    pub recipients: Vec<String>,
     /// Number of releases that the namespace keeps from now on (experimental) [at first: 100]
     #[arg(long, value_name = "2..1000")]
     keep: Option<u16>,
     #[command(flatten)]
-    preview: PreviewArgs,
+    pub preview: PreviewArgs,
     /// Overwrite concurrent changes (experimental)
     #[arg(long, conflicts_with = "rev")]
     force: bool,
@@ -320,10 +325,17 @@ impl PublishCommand {
                 let publish = paths.iter().fold(config.publish().lookup(lookup), Publish::remove);
                 change.run(context, &config, publish, Some(revision)).await
             }
-            Self::CopySecret { source, destination, path, new_path, lookup, release } => {
+            Self::CopySecret { source, destination, path, new_path, from_environment, lookup, release } => {
                 let lookup = Lookup::from(lookup);
-                let source = release.config(&store, &source);
-                let stored = source.get_with(&path, &lookup).await?.ok_or_else(|| no_item(&path))?;
+                let other = other_side(&store, from_environment.as_deref())?;
+                let source = release.config(&other, &source);
+                let missing = || {
+                    Failure::new(format!(
+                        "source has no such item or value; path={path:?}{}",
+                        other.environment_field()
+                    ))
+                };
+                let stored = source.get_with(&path, &lookup).await?.ok_or_else(missing)?;
 
                 let config = release.config(&store, &destination);
                 let copy = config.encrypt_copy(&source, String::from_utf8_lossy(&stored).into()).await?;
@@ -405,7 +417,7 @@ impl PublishCommand {
 impl ChangeArgs {
     /// Adds the options to `publish`, and publishes or previews it. Without `--force`, it fails if the namespace was
     /// modified after `--rev`, or else after `revision`.
-    async fn run(
+    pub async fn run(
         self,
         context: &Context,
         config: &Config,
@@ -450,7 +462,7 @@ impl PreviewArgs {
             return release.run(context, config, publish).await;
         }
 
-        let preview = publish.message(&release.message).review(self.show_secrets).await?;
+        let preview = release.describe(publish).review(self.show_secrets).await?;
         if release.wait.is_requested() {
             note("a dry run waits for no reader, so their validators have not checked the change");
         }
@@ -469,13 +481,18 @@ impl ReleaseArgs {
         self.pin.apply(self.key.apply(store.config(namespace)))
     }
 
+    /// Adds the message of this command, unless it has none.
+    fn describe(&self, publish: Publish) -> Publish {
+        if self.message.is_empty() { publish } else { publish.message(&self.message) }
+    }
+
     /// Publishes, prints the result, and waits for the readers if requested. A publication that changes nothing makes
     /// no release.
     pub async fn run(&self, context: &Context, config: &Config, publish: Publish) -> Result<()> {
         if self.wait.rollback_on_reject {
             publish.check_revertible().await?;
         }
-        let (revision, release) = publish.message(&self.message).revision_and_release().await?;
+        let (revision, release) = self.describe(publish).revision_and_release().await?;
         if let Some(release) = release {
             return self.finish(context, config, release).await;
         }

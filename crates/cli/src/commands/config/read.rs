@@ -15,7 +15,7 @@ use super::{
 use crate::context::Context;
 use crate::failure::{Failure, Result};
 use crate::outages::outlast;
-use crate::output::{note, plain};
+use crate::output::{note, note_with_environment, plain};
 use crate::signals::StopRequests;
 
 #[derive(Subcommand)]
@@ -238,7 +238,7 @@ impl TreeView {
         for namespace in &self.selection.layers.extends {
             let (items, _) = self.store.config(namespace).items().await?;
             if items.is_empty() {
-                note(&format!(
+                note_with_environment(&format!(
                     "namespace of --extends has no items, check its name; namespace={namespace:?}"
                 ));
             }

@@ -8,7 +8,7 @@ use serde_json::json;
 use super::note_missing;
 use crate::context::Context;
 use crate::failure::Result;
-use crate::output::{list, log_warnings, note};
+use crate::output::{list, log_warnings, note, note_with_environment};
 
 #[derive(Subcommand)]
 pub(super) enum StatusCommand {
@@ -92,7 +92,9 @@ async fn namespaces(context: &Context, store: &Client) -> Result<()> {
     }
 
     if rows.is_empty() {
-        note("no configuration yet, create one with: folkmoot config set NAMESPACE PATH VALUE");
+        note_with_environment(
+            "no configuration yet, create one with: folkmoot config set NAMESPACE PATH VALUE",
+        );
     }
     let titles = ["NAMESPACE", "RELEASE", "TIME", "AUTHOR", "KIND", "READERS"];
     context.printer.print_list(titles, rows, || documents.into())
