@@ -460,6 +460,8 @@ const FIELDS_WITHOUT_ROW: &[&str] = &[
     "Permission.permType",
     "Permission.range_end",
     "AuthRoleRevokePermissionRequest.range_end",
+    "RemainingAccessRequest.user",
+    "RemainingAccessRequest.only_denied",
 ];
 
 fn add_declared_fields(message: &MessageDescriptor, names: &mut BTreeSet<String>) {
