@@ -15,6 +15,7 @@
   import Users from '@lucide/svelte/icons/users'
   import { untrack } from 'svelte'
   import { app, drafts, link } from './lib/app.svelte'
+  import { environment } from './lib/environment'
   import { capital, clock } from './lib/format'
   import { every, Live, watchFreshness } from './lib/live.svelte'
   import { logOut } from './lib/login'
@@ -33,6 +34,7 @@
   import Services from './pages/Services.svelte'
   import Timeline from './pages/Timeline.svelte'
   import Confirmation from './parts/Confirmation.svelte'
+  import EnvironmentPicker from './parts/EnvironmentPicker.svelte'
   import Loaded from './parts/Loaded.svelte'
   import Login from './parts/Login.svelte'
   import Problem from './parts/Problem.svelte'
@@ -93,7 +95,9 @@
   }
 </script>
 
-<svelte:head><title>{capital(current.name)} · Folkmoot</title></svelte:head>
+<svelte:head>
+  <title>{[capital(current.name), environment(), 'Folkmoot'].filter(Boolean).join(' · ')}</title>
+</svelte:head>
 <svelte:document onvisibilitychange={() => (app.isVisible = !document.hidden)} />
 <svelte:window
   {onkeydown}
@@ -104,6 +108,7 @@
 <div class="shell">
   <header>
     <a class="brand row" href={link('overview')}><img src={logo} alt="" width="26" height="26" />Folkmoot</a>
+    <EnvironmentPicker />
     <button class="search muted" aria-keyshortcuts="/" onclick={() => (app.isSearching = true)}>
       <Magnifier /><span class="grow">Search</span><kbd aria-hidden="true">/</kbd>
     </button>

@@ -83,6 +83,17 @@ test('a login at an issuer passes a balancer with TLS, and a logout ends it', as
   expect(await staff.provider.RefreshToken.find(refresh_token!)).toBeUndefined()
 })
 
+test('a login at an issuer returns to the environment of its page', async ({ stage, page, ui }) => {
+  await cluster(stage)
+  const address = `${stage.origin}/console/?environment=prod#/keys`
+  await page.goto(address)
+  await ui.button('Continue with staff').click()
+  await ui.button('ada').click()
+
+  await expect(page.getByRole('combobox', { name: 'Environment' })).toHaveValue('prod')
+  expect(page.url()).toBe(address)
+})
+
 test('an edit survives a new login at the issuer @nightly', async ({ stage, page, ui }) => {
   await cluster(stage)
   await stage.open('keys?key=team/a')

@@ -1,5 +1,7 @@
 /** The calls of the backend. `crates/console/src/api` implements and describes them. */
 
+import { environment, queryOf } from './environment'
+
 /** Any bytes as text, with `\xNN` and `\\`. */
 export type Key = string
 export type Range = { start: Key; end: Key | null }
@@ -8,8 +10,11 @@ export type Session = {
   /** Null while the roles are unknown, for lack of a quorum. */
   is_root: boolean | null
   is_read_only: boolean
+  /** Keys of the page's environment. */
   readable: Range[] | null
   writable: Range[] | null
+  /** Keys of the cluster. */
+  readable_environments: Range[] | null
 }
 export type Permission = { access: string; kind: 'all' | 'key' | 'prefix' | 'from' | 'range'; key: Key; end: Key }
 export type Member = {
@@ -49,6 +54,8 @@ export type Subject = {
 export type Problem = {
   kind: string
   subject: Subject
+  /** Absent outside environments, and for the cluster's own problems. */
+  environment?: string
   instance?: string
   since_ms: number | null
   cause: string
@@ -329,6 +336,7 @@ export type Calls = {
     { namespace: string; seen: string; message: string; action: 'promote' | 'abort' | 'retry' | { rollback: number } },
     Release | null,
   ]
+  'environments/list': [{ ranges: Range[] | null }, { names: string[]; is_partial: boolean }]
   'events/list': [
     {
       seconds: number
@@ -408,7 +416,7 @@ export async function post<N extends keyof Calls>(
   let response: Response, text: string
   try {
     const signals = [AbortSignal.timeout(TIMEOUT_MS), ...(signal ? [signal] : [])]
-    response = await fetch(`api/${name}`, {
+    response = await fetch(`api/${name}${name.includes('/') ? queryOf(environment()) : ''}`, {
       method: 'POST',
       body: JSON.stringify(args),
       signal: AbortSignal.any(signals),

@@ -2,7 +2,8 @@
 
 import { SvelteMap } from 'svelte/reactivity'
 import { type Calls, Failure, type ItemChange, type Key, post, type Session } from './api'
-import { keyBytes } from './format'
+import { environment, withOption } from './environment'
+import { keyBytes, sh } from './format'
 import { renewal } from './renewal.svelte'
 
 export type Field = {
@@ -20,6 +21,8 @@ export type Action<F extends string = string> = {
   text?: string
   button: string
   isDangerous?: boolean
+  /** Whether it changes the cluster itself, whatever the environment. */
+  isClusterWide?: boolean
   fields?: Record<F, Field>
   changes?: ItemChange[] | Promise<ItemChange[]>
   /** Returns the command that does the same. */
@@ -35,6 +38,10 @@ class App {
   page = $derived(this.hash.replace(/^#\/?|\?.*/g, '') || 'overview')
   params = $derived(new URLSearchParams(this.hash.replace(/^[^?]*/, '')))
   session = $state.raw<Session>()
+  /** The environments that the user may read; undefined until they are known. */
+  environments = $state.raw<string[]>()
+  /** While this is false, no page mentions environments. */
+  hasEnvironments = $derived(!!this.environments?.length || !!environment())
   needsLogin = $state(false)
   loginFailure = $state.raw<Failure>()
   isVisible = $state(!document.hidden)
@@ -90,6 +97,14 @@ export async function call<N extends keyof Calls>(
 export function confirm<F extends string = never>(action: Action<F>) {
   app.action = action
 }
+
+export function confirmForCluster<F extends string = never>(action: Action<F>) {
+  confirm({ ...action, isClusterWide: true })
+}
+
+/** Returns a command that works where the page does, whichever environment the user's shell has selected. */
+export const inEnvironment = (command: string) =>
+  app.hasEnvironments ? withOption(command, sh`--environment ${environment()} `) : command
 
 export function link(page: string, params: Record<string, string | number | null | undefined> = {}): string {
   const given = Object.entries(params).flatMap(([name, value]) => (value ? [[name, String(value)]] : []))

@@ -6,6 +6,7 @@ import { exclusively, renewal } from './renewal.svelte'
 
 /** Entries of the tab's storage, which outlasts the visit to the issuer. */
 const RETURN_HASH = 'login-return-hash'
+const RETURN_QUERY = 'login-return-query'
 const IS_EXTRA_TAB = 'login-extra-tab'
 const LOGOUT_FAILURE = 'logout-failure'
 
@@ -26,6 +27,7 @@ export async function startLogin(issuer: string) {
   try {
     const url = await post('login-start', { issuer, folder: new URL('.', location.href).pathname })
     tab.sessionStorage.setItem(RETURN_HASH, location.hash)
+    tab.sessionStorage.setItem(RETURN_QUERY, location.search)
     if (tab !== window) {
       tab.sessionStorage.setItem(IS_EXTRA_TAB, 'true')
       // The issuer's pages must not be able to replace this one.
@@ -46,7 +48,7 @@ export async function resume() {
   const [, issuer, query = ''] = location.hash.match(/^#login\/([^?]+)\?(.*)/) ?? []
   if (!issuer) return
   app.hash = take(RETURN_HASH) || '#/'
-  history.replaceState(null, '', app.hash)
+  history.replaceState(null, '', (take(RETURN_QUERY) ?? '') + app.hash)
 
   try {
     await exclusively(async () => {

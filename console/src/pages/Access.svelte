@@ -2,6 +2,7 @@
   import X from '@lucide/svelte/icons/x'
   import type { Permission } from '../lib/api'
   import { app, param } from '../lib/app.svelte'
+  import { environment, keyPrefix } from '../lib/environment'
   import { age, duration } from '../lib/format'
   import { every, Live } from '../lib/live.svelte'
   import Command from '../parts/Command.svelte'
@@ -20,7 +21,11 @@
   )
   const [chosen, key] = [param('user'), param('key')]
   const user = $derived(chosen.value || (list.data?.users[0]?.name ?? ''))
-  const verdict = new Live('access/explain', () => (user && key.value ? { user, key: key.value } : null), trigger)
+  const verdict = new Live(
+    'access/explain',
+    () => (user && key.value ? { user, key: keyPrefix() + key.value } : null),
+    trigger,
+  )
 
   const describe = ({ access, kind, key, end }: Permission) =>
     `${access} ${{ all: 'all keys', key, prefix: `${key}*`, from: `from ${key}`, range: `${key} to before ${end}` }[kind]}`
@@ -55,7 +60,7 @@
   {#snippet children({ users, roles, tokens })}
     {#if users.length}
       <section class="card">
-        <header><h2>May this user read or write this key?</h2></header>
+        <header><h2>May this user read or write this key{environment() && ` in ${environment()}`}?</h2></header>
         <div class="stack pad">
           <div class="row">
             <select aria-label="User" bind:value={() => user, (name) => (chosen.value = name)}>

@@ -1,6 +1,6 @@
 <script lang="ts">
   import type { Member } from '../lib/api'
-  import { app, call, confirm } from '../lib/app.svelte'
+  import { app, call, confirmForCluster } from '../lib/app.svelte'
   import { leaderOf } from '../lib/cluster'
   import { sh } from '../lib/format'
   import { every, Live } from '../lib/live.svelte'
@@ -28,7 +28,7 @@
   }
 
   const add = () =>
-    confirm({
+    confirmForCluster({
       title: 'Add a member',
       text: 'It joins as a learner, which does not count for the quorum. Promote it once it has caught up.',
       fields: {
@@ -43,7 +43,7 @@
     })
 
   const promote = ({ id, name }: Member) =>
-    confirm({
+    confirmForCluster({
       title: `Promote ${name}`,
       text: 'It becomes a voter, and counts for the quorum.',
       button: 'Promote',
@@ -53,7 +53,7 @@
     })
 
   const lead = ({ id, name }: Member, endpoints = leader?.client_urls.join() ?? '') =>
-    confirm({
+    confirmForCluster({
       title: `Make ${name} the leader`,
       text: 'Writes pause for a moment.',
       button: 'Move leader',
@@ -63,7 +63,7 @@
     })
 
   const remove = (member: Member, name = nameOf(member)) =>
-    confirm({
+    confirmForCluster({
       title: `Remove ${name}`,
       text: 'The member stops, and can never join again with its data. If it serves this console, continue at another member.',
       fields: { typed: { label: `Type ${name} to confirm` } },
@@ -78,7 +78,7 @@
     })
 
   const disarm = () =>
-    confirm({
+    confirmForCluster({
       title: 'Disarm all alarms',
       text: 'Remove the cause first, as the overview advises. Otherwise the alarm returns.',
       button: 'Disarm',

@@ -3,6 +3,7 @@
   import type { Activity } from '../lib/api'
   import { app, link } from '../lib/app.svelte'
   import { highest, leaderOf, rates, spaceTone } from '../lib/cluster'
+  import { environment } from '../lib/environment'
   import { number, size } from '../lib/format'
   import { every, Live, problemsBelow } from '../lib/live.svelte'
   import Bar from '../parts/Bar.svelte'
@@ -34,6 +35,7 @@
   const times = $derived(samples.map(({ time }) => time))
   const column = (name: 'reads' | 'writes' | 'mean' | 'p99') => samples.map((sample) => sample[name])
 
+  const ownProblems = $derived(problems.data?.problems.filter((one) => (one.environment ?? '') === environment()))
   const members = $derived(cluster.data?.members ?? [])
   const leader = $derived(leaderOf(members))
   const unknown = $derived(members.find(({ state }) => state === 'unknown'))
@@ -43,15 +45,13 @@
   const hasEtcd = $derived(members.some(({ status }) => status?.disk_free_bytes === null))
   const isConclusive = $derived(isAllRead && isAllUp && !hasEtcd && !problems.data?.omitted)
   const isHealthy = $derived(isConclusive && !problems.data?.problems.length)
+  const allClear = environment() ? `The cluster and ${environment()} are healthy` : 'The cluster is healthy'
 </script>
 
 <div class="row">
   <h1 class="grow">Overview</h1>
   {#if isHealthy}
-    <Status
-      tone="ok"
-      text={app.session?.readable ? 'No problem is visible with your permissions' : 'The cluster is healthy'}
-    />
+    <Status tone="ok" text={app.session?.readable ? 'No problem is visible with your permissions' : allClear} />
   {/if}
   <a class="related" href={link('timeline')}>What happened?</a>
 </div>
@@ -76,7 +76,7 @@
     tiles={[
       membersTile(members, app.stale && (cluster.error || isAllUp) ? 'not confirmed' : undefined),
       leaderTile(members),
-      servicesTile(services.error || app.stale ? undefined : services.data, problems.data?.problems),
+      servicesTile(services.error || app.stale ? undefined : services.data, ownProblems),
       databaseTile(members),
     ]}
   />

@@ -2,8 +2,10 @@
 <script lang="ts">
   import Check from '@lucide/svelte/icons/check'
   import Copy from '@lucide/svelte/icons/copy'
+  import { inEnvironment } from '../lib/app.svelte'
 
-  const { text }: { text: string } = $props()
+  const props: { text: string } = $props()
+  const text = $derived(inEnvironment(props.text))
   let element = $state<HTMLElement>()
   let copied = $state('')
 

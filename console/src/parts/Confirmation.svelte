@@ -3,6 +3,7 @@
   import { untrack } from 'svelte'
   import { Failure } from '../lib/api'
   import { type Action, app } from '../lib/app.svelte'
+  import { environment } from '../lib/environment'
   import Command from './Command.svelte'
   import Dialog from './Dialog.svelte'
   import Diff from './Diff.svelte'
@@ -16,6 +17,9 @@
   )
   let error = $state.raw<Failure>()
   let isRunning = $state(false)
+
+  const ownPlace = environment() ? `In environment ${environment()}` : 'Outside environments'
+  const place = action.isClusterWide ? 'For the whole cluster' : ownPlace
 
   function onclose() {
     if (app.action === action) app.action = undefined
@@ -45,6 +49,7 @@
   <form class="stack" {onsubmit}>
     <div>
       <h2 class="clip">{action.title}</h2>
+      {#if app.hasEnvironments}<p class="place">{place}</p>{/if}
       {#if action.text}<p class="muted">{action.text}</p>{/if}
     </div>
     {#await action.changes then changes}
@@ -83,3 +88,11 @@
     </div>
   </form>
 </Dialog>
+
+<style>
+  .place {
+    color: var(--accent);
+    font-weight: 600;
+    overflow-wrap: anywhere;
+  }
+</style>

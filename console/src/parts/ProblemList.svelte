@@ -2,6 +2,7 @@
 <script lang="ts">
   import type { Problem } from '../lib/api'
   import { call, confirm, link, mayWrite } from '../lib/app.svelte'
+  import { environment, linkInto } from '../lib/environment'
   import { count, number, sh, toKey } from '../lib/format'
   import { eventsBefore, nameOf, pageOf, prefixOf, selectorOf, titleOf, toneOf } from '../lib/subjects'
   import Command from './Command.svelte'
@@ -21,8 +22,9 @@
   const open = $derived(problems.filter(({ is_dismissed }) => !is_dismissed))
   const dismissed = $derived(problems.filter(({ is_dismissed }) => is_dismissed))
 
-  const mayDismiss = ({ subject }: Problem) =>
-    subject.kind !== 'store' && mayWrite(toKey(`.folkmoot/recipes/${prefixOf(subject)}`))
+  // Only the pages of an environment change it.
+  const mayDismiss = ({ subject, environment: own = '' }: Problem) =>
+    subject.kind !== 'store' && own === environment() && mayWrite(toKey(`.folkmoot/recipes/${prefixOf(subject)}`))
 
   function toggle(problem: Problem) {
     const { kind, severity, subject, revision, is_dismissed } = problem
@@ -44,17 +46,26 @@
 {#snippet entries(list: Problem[])}
   {#each list.slice(0, shown) as problem}
     {const { subject, is_dismissed, remedy, effects = [] } = $derived(problem)}
+    {const own = $derived(problem.environment)}
+    {const there = (page: string) => (own ? linkInto(own, page) : page)}
     <li>
       <div class="row">
-        <a class="subject" href={pageOf(subject)}>{nameOf(subject) || 'Cluster'}</a>
+        {#if own && subject.kind === 'store'}
+          <a class="subject" href={there(link('overview'))}>Environment {own}</a>
+        {:else}
+          <a class="subject" href={there(pageOf(subject))}>{nameOf(subject) || 'Cluster'}</a>
+          {#if own && own !== environment()}<span class="tag accent" title="Environment {own}">{own}</span>{/if}
+        {/if}
         <Status tone={toneOf(problem)} text={titleOf(problem)} />
         <span class="grow muted small">
           {#if problem.since_ms}began <Time ms={problem.since_ms} withClock />{:else}start not recorded{/if}
         </span>
         {#if problem.instance}
-          <a class="small action" href={link('instance', { id: problem.instance })}>Instance {problem.instance}</a>
+          <a class="small action" href={there(link('instance', { id: problem.instance }))}>
+            Instance {problem.instance}
+          </a>
         {/if}
-        <a class="small action" href={eventsBefore(problem)}>Events</a>
+        <a class="small action" href={there(eventsBefore(problem))}>Events</a>
         {#if mayDismiss(problem)}
           <button class="small" onclick={() => toggle(problem)}>{is_dismissed ? 'Restore' : 'Dismiss'}</button>
         {/if}
@@ -65,7 +76,8 @@
           <span class="muted">Affected:</span>
           {#each effects.slice(0, PORTION) as effect}
             <span>
-              <a href={pageOf(effect.subject)}>{nameOf(effect.subject)}</a> <span class="tag">{titleOf(effect)}</span>
+              <a href={there(pageOf(effect.subject))}>{nameOf(effect.subject)}</a>
+              <span class="tag">{titleOf(effect)}</span>
             </span>
           {/each}
           {#if effects.length > PORTION}and {number(effects.length - PORTION)} more{/if}

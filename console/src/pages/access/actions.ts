@@ -1,14 +1,15 @@
 /** The dialogs that change users and roles. */
 
 import type { Permission } from '../../lib/api'
-import { call, confirm } from '../../lib/app.svelte'
+import { app, call, confirm, confirmForCluster } from '../../lib/app.svelte'
+import { environment, keyPrefix, withOption } from '../../lib/environment'
 import { sh } from '../../lib/format'
 
 const change = (action: string, args: Record<string, string | boolean>) => call('access/change', { action, ...args })
 const password = { label: 'Password', isPassword: true }
 
 export const addUser = () =>
-  confirm({
+  confirmForCluster({
     title: 'Add a user',
     fields: { user: { label: 'Name' }, password },
     button: 'Add',
@@ -18,7 +19,7 @@ export const addUser = () =>
   })
 
 export const setPassword = (user: string) =>
-  confirm({
+  confirmForCluster({
     title: `Set the password of ${user}`,
     text: 'Applications with the old password lose their access.',
     fields: { password },
@@ -30,7 +31,7 @@ export const setPassword = (user: string) =>
   })
 
 export const addRole = () =>
-  confirm({
+  confirmForCluster({
     title: 'Add a role',
     fields: { role: { label: 'Name' } },
     button: 'Add',
@@ -40,7 +41,7 @@ export const addRole = () =>
   })
 
 export const remove = (kind: 'user' | 'role', name: string) =>
-  confirm({
+  confirmForCluster({
     title: `Delete the ${kind} ${name}`,
     text: 'Applications that rely on it lose their access. This cannot be undone.',
     button: 'Delete',
@@ -51,7 +52,7 @@ export const remove = (kind: 'user' | 'role', name: string) =>
   })
 
 export const grantRole = (user: string, roles: string[]) =>
-  confirm({
+  confirmForCluster({
     title: `Grant a role to ${user}`,
     fields: { role: { label: 'Role', options: [...roles.filter((role) => role !== 'root'), 'root'] } },
     button: 'Grant',
@@ -61,7 +62,7 @@ export const grantRole = (user: string, roles: string[]) =>
   })
 
 export const revokeRole = (user: string, role: string) =>
-  confirm({
+  confirmForCluster({
     title: `Revoke the role ${role} from ${user}`,
     button: 'Revoke',
     isDangerous: true,
@@ -102,21 +103,29 @@ export const permit = (role: string) =>
     done: 'Permissions granted',
   })
 
+/** Returns a command whose keys are those of the cluster, as the list of roles shows them. */
+const withWholeKeys = (command: string) => (app.hasEnvironments ? withOption(command, "--environment '' ") : command)
+
 const PREFIX = 'All keys with this prefix'
 
 export const grant = (role: string) =>
   confirm({
     title: `Grant a permission to ${role}`,
     fields: {
-      key: { label: 'Key or prefix', isOptional: true, placeholder: 'An empty prefix covers all keys' },
+      key: {
+        label: 'Key or prefix',
+        isOptional: true,
+        placeholder: `An empty prefix covers all keys${environment() && ' of the environment'}`,
+      },
       scope: { label: 'Scope', options: [PREFIX, 'Only this key'] },
       access: { label: 'Access', options: ['read', 'write', 'readwrite'] },
     },
     button: 'Grant',
     command: ({ key, scope, access }) =>
-      sh`folkmoot role grant-permission ${role} ${access} ${{ key }}` +
-      (scope === PREFIX ? ` --prefix${key ? '' : ' --all-keys'}` : ''),
-    run: ({ key, scope, access }) => change('grant', { role, access, key, is_prefix: scope === PREFIX }),
+      withWholeKeys(sh`folkmoot role grant-permission ${role} ${access} ${{ key: keyPrefix() + key }}`) +
+      (scope === PREFIX ? ` --prefix${keyPrefix() + key ? '' : ' --all-keys'}` : ''),
+    run: ({ key, scope, access }) =>
+      change('grant', { role, access, key: keyPrefix() + key, is_prefix: scope === PREFIX }),
     done: 'Permission granted',
   })
 
@@ -124,18 +133,18 @@ export function revoke(role: string, { kind, key, end }: Permission) {
   const rest = { all: ' --prefix', key: '', prefix: ' --prefix', from: ' --from-key', range: sh` ${{ key: end }}` }[
     kind
   ]
-  confirm({
+  confirmForCluster({
     title: `Revoke a permission from ${role}`,
     button: 'Revoke',
     isDangerous: true,
-    command: () => sh`folkmoot role revoke-permission ${role} ${kind === 'all' ? '' : { key }}` + rest,
+    command: () => withWholeKeys(sh`folkmoot role revoke-permission ${role} ${kind === 'all' ? '' : { key }}`) + rest,
     run: () => change('revoke', { role, key, end }),
     done: 'Permission revoked',
   })
 }
 
 export const createToken = (roles: string[]) =>
-  confirm({
+  confirmForCluster({
     title: 'Create an API token',
     fields: {
       name: { label: 'Name', placeholder: 'deploy' },
@@ -148,7 +157,7 @@ export const createToken = (roles: string[]) =>
     async run({ name, role, days }) {
       if (!/^[1-9]\d{0,5}$/.test(days)) throw new Error('enter a whole number of days, such as 90')
       const secret = await call('access/create_token', { name, role, days: Number(days) })
-      confirm({
+      confirmForCluster({
         title: `The secret of ${name}`,
         text: 'Copy it now, because it can’t be shown again. It is the password of the user token.',
         command: () => secret,
@@ -160,7 +169,7 @@ export const createToken = (roles: string[]) =>
   })
 
 export const revokeToken = (name: string) =>
-  confirm({
+  confirmForCluster({
     title: `Revoke the token ${name}`,
     text: 'Applications that use it lose their access at once. This cannot be undone.',
     button: 'Revoke',

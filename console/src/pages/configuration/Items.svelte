@@ -4,7 +4,7 @@
   import File from '@lucide/svelte/icons/file'
   import Plus from '@lucide/svelte/icons/plus'
   import { type Configuration, Failure, type Publication } from '../../lib/api'
-  import { app, call, type ConfigDraft, confirm, drafts, here } from '../../lib/app.svelte'
+  import { app, call, type ConfigDraft, confirm, drafts, here, inEnvironment } from '../../lib/app.svelte'
   import { faultsOf } from '../../lib/faults'
   import { count, sh } from '../../lib/format'
   import { sleep, spawn } from '../../lib/live.svelte'
@@ -169,7 +169,7 @@
         {:else if mayPublish && hasRecipients}
           <footer class="small">
             Type no secret here: the console cannot encrypt it. Paste the output of
-            <code>{sh`folkmoot config encrypt ${namespace}`}</code> instead.
+            <code>{inEnvironment(sh`folkmoot config encrypt ${namespace}`)}</code> instead.
           </footer>
         {:else if mayPublish && !draft}
           <footer class="small">Type to edit. Nothing changes until you publish.</footer>
