@@ -9,7 +9,7 @@ use crate::context::Context;
 use crate::failure::Result;
 use crate::output::{log_warnings, note};
 
-/// Make a namespace equal to that of another environment, or to another one, in one release
+/// Copy a namespace from another environment, or under another name, in one release
 ///
 /// Copies the items and the schema, and deletes the items that the source lacks. The destination keeps
 /// its own encrypted secrets, and those of the source are left out.
