@@ -14,7 +14,10 @@ use crate::command_line;
 /// The headings of the first page, with their commands.
 const GROUPS: [(&str, &[&str]); 8] = [
     ("Keys", &["put", "get", "delete", "watch", "txn", "lease", "history", "undo"]),
-    ("Services and configuration", &["registry", "instance", "link", "site", "config", "render"]),
+    (
+        "Services and configuration",
+        &["registry", "instance", "environment", "link", "site", "config", "render"],
+    ),
     ("Locks, leaders and jobs", &["lock", "locks", "elect", "leader", "every", "job", "queue"]),
     ("Servers", &["dev", "serve", "agent", "console"]),
     (
