@@ -7,6 +7,7 @@ mod authority;
 mod certificates;
 mod cluster;
 mod config;
+mod environments;
 mod faults;
 mod figures;
 mod kv;
