@@ -51,7 +51,8 @@ pub fn flag() -> String {
 /// Adds the environment to a message, because a mistyped name looks like an empty environment.
 pub fn named_in(message: &str) -> String {
     let field = format!("environment={:?}", name());
-    if name().is_empty() || message.is_empty() || message.contains(&field) {
+    // A message about the source of a copy names that environment instead.
+    if name().is_empty() || message.is_empty() || message.contains("environment=\"") {
         return message.to_owned();
     }
     let separator = if message.contains('=') { " " } else { "; " };
