@@ -104,6 +104,18 @@ def test_an_environment_with_only_deleted_keys_is_checked(site: Site) -> None:
     until(lambda: places(store) == ["a", "c", "b"])
 
 
+def test_a_new_scan_finds_the_crash_loop_of_an_environment_that_has_been_quiet_since(site: Site) -> None:
+    member = site.member().start("--problem-metrics=off")
+    put_all(member, service("calm", HEALTHY))
+    for record in [HEALTHY, DOWN] * 3 + [HEALTHY]:
+        put_all(member, service("prod", record))
+    put_all(member, service("calm", HEALTHY))
+
+    [problem] = Store(member).problems()
+
+    assert (problem["environment"], problem["kind"]) == ("prod", "service-flapping")
+
+
 def test_a_flood_in_one_of_many_environments_hides_no_other(site: Site) -> None:
     member = site.member().start()
     names = [f"e{number:02}" for number in range(30)]

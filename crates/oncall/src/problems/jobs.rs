@@ -455,6 +455,7 @@ mod tests {
             compact_revision: 0,
             is_unchanged: true,
             quiet_since: 0,
+            history_time: None,
             recipes: &[("j".to_owned(), RecipeKind::Job)],
         };
         // A healthy job needs no request, so only the evaluation can suspend the round.

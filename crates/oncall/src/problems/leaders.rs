@@ -103,10 +103,11 @@ impl Leaders {
             None => round.client.revision_since(first, begins_ms).await?.into(),
         };
 
-        if cursor.revision <= round.revision && round.is_quiet_since(cursor.revision - 1) {
-            cursor = (round.revision + 1).into();
-        }
         while cursor.revision <= round.revision {
+            if round.is_quiet_since(cursor.revision - 1) {
+                cursor = (round.revision + 1).into();
+                break;
+            }
             let page = round.client.changes(&ranges, cursor, RECORD_BYTES_MAX).await?;
             for change in &page.changes {
                 if let Some(name) = round.election_of(&change.key) {

@@ -75,6 +75,8 @@ struct Round<'a> {
     is_unchanged: bool,
     /// No key of the scan has changed after this revision, up to that of the round.
     quiet_since: i64,
+    /// Time for the recent history, if `deadline` only ends a slice of the round.
+    history_time: Option<Duration>,
     /// The recipes of the index whose keys the caller may read.
     recipes: &'a [(String, RecipeKind)],
 }
@@ -86,6 +88,8 @@ struct Head {
     compact_revision: i64,
     /// As [`Round::quiet_since`].
     quiet_since: i64,
+    /// As [`Round::history_time`].
+    history_time: Duration,
 }
 
 impl Round<'_> {
@@ -109,7 +113,8 @@ impl Round<'_> {
     /// Returns the longest time for reading the recent history, whose cost grows with all writes of the store. The rest
     /// of the round ensures that the source reports its other problems.
     fn time_for_history(&self) -> Duration {
-        self.deadline.saturating_duration_since(Instant::now()).mul_f64(HISTORY_TIME_SHARE)
+        let time_left = self.deadline.saturating_duration_since(Instant::now());
+        self.history_time.unwrap_or(time_left.mul_f64(HISTORY_TIME_SHARE))
     }
 }
 
@@ -357,6 +362,7 @@ impl ProblemScan {
             compact_revision,
             is_unchanged,
             quiet_since,
+            history_time: head.map(|head| head.history_time),
             recipes,
         };
         let service_round = Round { scope: service_scope, ..round };

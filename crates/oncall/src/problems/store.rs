@@ -9,16 +9,17 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use folkmoot_client::environments::{PREFIX, split};
-use folkmoot_client::{Client, ErrorKind, Keys, Result};
+use folkmoot_client::{ChangeCursor, Client, ErrorKind, Keys, Result};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use tokio::time::Instant;
+use jiff::Timestamp;
+use tokio::time::{Instant, timeout_at};
 
 use super::horizon::compact_revision;
 use super::tracked::{changed_keys, counted};
 use super::{
-    Head, PROBLEMS_PER_KIND_MAX, Problem, ProblemKind, ProblemScan, ROUND_TIME_MAX, attempt,
-    current_revision, has_subjects, is_outage, not_listed,
+    HISTORY_TIME_SHARE, Head, PROBLEMS_PER_KIND_MAX, Problem, ProblemKind, ProblemScan, ROUND_TIME_MAX,
+    attempt, current_revision, has_subjects, is_outage, millis, not_listed,
 };
 use crate::environments::{ENVIRONMENTS_MAX, Environments, prefix_of};
 use crate::scope::Scope;
@@ -91,8 +92,8 @@ struct Part {
     /// Whether that scan has run out of time.
     is_slow: bool,
     is_evicted: bool,
-    /// Whether one of its keys may have changed since the previous round.
-    has_changed: bool,
+    /// None of its keys has changed after this revision, up to that of the list.
+    quiet_since: i64,
 }
 
 impl StoreScan {
@@ -267,15 +268,16 @@ impl Others {
         let ranges = scope.within(PREFIX);
         let Some(first) = ranges.first() else { return Ok(None) };
         let start = Instant::now();
+        let time = deadline.saturating_duration_since(start);
+        let list_deadline = start + time.mul_f64(LIST_TIME_SHARE);
         let revision = current_revision(store, &Keys::one(first.bounds().0), deadline).await?;
         let changed = changed_keys(store, &ranges, self.revision, revision).await?;
 
-        let is_listed = self.listed_at.take().filter(|time| time.elapsed() < LIST_AGE_MAX);
-        if let (Some(keys), Some(time)) = (&changed, is_listed) {
+        let listed_at = self.listed_at.take().filter(|time| time.elapsed() < LIST_AGE_MAX);
+        if let (Some(keys), Some(listed_at)) = (&changed, listed_at) {
             keys.iter().for_each(|key| self.list.add(key));
-            self.listed_at = Some(time);
+            self.listed_at = Some(listed_at);
         } else {
-            let list_deadline = start + deadline.saturating_duration_since(start).mul_f64(LIST_TIME_SHARE);
             let mut list = Environments::list(store, scope, list_deadline).await?;
             list.add_vanished(store, scope, list_deadline).await?;
 
@@ -288,22 +290,64 @@ impl Others {
             self.listed_at = (!is_late).then_some(start);
         }
 
-        self.match_list(plan)?;
+        self.match_list(plan, revision)?;
         let changed: Option<BTreeSet<_>> =
             changed.as_ref().map(|keys| keys.iter().filter_map(|key| Some(split(key)?.0)).collect());
         for (name, part) in &mut self.parts {
-            part.has_changed = changed.as_ref().is_none_or(|names| names.contains(name.as_str()));
+            if changed.as_ref().is_none_or(|names| names.contains(name.as_str())) {
+                part.quiet_since = revision;
+            }
         }
-
-        let quiet_since = std::mem::replace(&mut self.revision, revision);
+        let is_first = std::mem::replace(&mut self.revision, revision) == 0;
         if self.parts.is_empty() {
             return Ok(None);
         }
-        Ok(Some(Head { revision, compact_revision: compact_revision(store).await?, quiet_since }))
+
+        if is_first && self.parts.len() > 1 {
+            // Without it, each environment searches for itself.
+            let _ = timeout_at(list_deadline, self.find_last_changes(store, &ranges)).await;
+        }
+        let compact_revision = compact_revision(store).await?;
+        let history_time = time.mul_f64(HISTORY_TIME_SHARE);
+        Ok(Some(Head { revision, compact_revision, quiet_since: revision, history_time }))
+    }
+
+    /// Searches the recent history once for all parts, so that each can end its own search at its last change.
+    async fn find_last_changes(&mut self, store: &Client, ranges: &[Keys]) -> Result<()> {
+        // The scans begin their windows later, so these lie within this one.
+        let window = ProblemKind::ServiceFlapping.default_threshold();
+        let begins_ms = Timestamp::now().as_millisecond() - millis(window);
+        let first = store.revision_since(&ranges[0], begins_ms).await?;
+        // The revision 0 stands for facts that were never read.
+        let before = (first - 1).max(1);
+        let mut last_changes = BTreeMap::from_iter(self.parts.keys().map(|name| (name.clone(), before)));
+
+        let value_bytes_max = 1;
+        let mut cursor = ChangeCursor::from(first);
+        while cursor.revision <= self.revision {
+            let page = store.changes(ranges, cursor, value_bytes_max).await?;
+            if page.compact_revision > cursor.revision {
+                return Ok(());
+            }
+            for change in &page.changes {
+                if let Some(last) = split(&change.key).and_then(|(name, _)| last_changes.get_mut(name)) {
+                    *last = change.revision;
+                }
+            }
+            cursor = page.next;
+            if !page.more {
+                break;
+            }
+        }
+
+        for (part, last) in self.parts.values_mut().zip(last_changes.into_values()) {
+            part.quiet_since = last.min(self.revision);
+        }
+        Ok(())
     }
 
     /// Keeps one part for each listed environment in which the user may read an application.
-    fn match_list(&mut self, plan: &Plan) -> Result<()> {
+    fn match_list(&mut self, plan: &Plan, revision: i64) -> Result<()> {
         self.parts.retain(|name, _| self.list.names.contains(name));
         for name in &self.list.names {
             if self.parts.contains_key(name) {
@@ -311,7 +355,7 @@ impl Others {
             }
             let scan = plan.scan(&plan.store.in_environment(name)?, &plan.scope.below(&prefix_of(name)));
             if has_subjects(&scan.scope) {
-                self.parts.insert(name.clone(), Part::new(scan));
+                self.parts.insert(name.clone(), Part::new(scan, revision));
             }
         }
         Ok(())
@@ -352,7 +396,7 @@ impl Others {
 }
 
 impl Part {
-    fn new(scan: ProblemScan) -> Self {
+    fn new(scan: ProblemScan, quiet_since: i64) -> Self {
         Self {
             scan,
             problems: Vec::new(),
@@ -360,12 +404,12 @@ impl Part {
             round: 0,
             is_slow: false,
             is_evicted: false,
-            has_changed: true,
+            quiet_since,
         }
     }
 
     async fn check(&mut self, head: Head, round: u64, deadline: Instant) -> Result<&mut Self> {
-        let quiet_since = if self.has_changed { head.revision } else { head.quiet_since };
+        let quiet_since = self.quiet_since;
         self.problems = match self.scan.problems_at(Some(Head { quiet_since, ..head }), deadline).await {
             Ok(problems) => problems,
             Err(error) if is_outage(&error) => return Err(error),
@@ -476,7 +520,7 @@ mod tests {
         let builder = Client::builder().ignore_environment().on_current_runtime();
         let store = builder.endpoints(["127.0.0.1:1"]).connect_lazy().unwrap();
         let mut parts = [("a", 200), ("huge", 1000), ("z", 1)].map(|(name, count)| {
-            let mut part = Part::new(ProblemScan::new(store.in_environment(name).unwrap(), Scope::all()));
+            let mut part = Part::new(ProblemScan::new(store.in_environment(name).unwrap(), Scope::all()), 1);
             part.problems = failures(name, count);
             part.count_bytes();
             part

@@ -255,11 +255,14 @@ impl Registry {
         let follow = Stage::Follow((last_revision + 1).into());
         let read = async {
             let begins_ms = round.now_ms.saturating_sub(millis(self.window));
-            let cursor = match cursor {
+            let cursor: ChangeCursor = match cursor {
                 Some(cursor) => cursor,
                 None => round.client.revision_since(&self.ranges[0], begins_ms).await?.into(),
             };
-            round.client.changes(&self.ranges, cursor, RECORD_BYTES_MAX).await
+            if round.is_quiet_since(cursor.revision - 1) {
+                return Ok(None);
+            }
+            round.client.changes(&self.ranges, cursor, RECORD_BYTES_MAX).await.map(Some)
         };
         let Ok(page) = timeout(time_left, read).await else {
             // The steps of a service must reach the present without a gap, so a part of them is useless.
@@ -267,7 +270,10 @@ impl Registry {
             self.stage = follow;
             return Ok(());
         };
-        let page = page?;
+        let Some(page) = page? else {
+            self.stage = follow;
+            return Ok(());
+        };
 
         for change in page.changes.iter().filter(|change| change.revision <= last_revision) {
             if let Some((service, id)) = self.service_of(&change.key, round) {
