@@ -7,7 +7,7 @@ use clap::ArgMatches;
 use clap::error::ErrorKind;
 
 /// The commands whose results have columns.
-const WITH_TABLE: [&str; 24] = [
+const WITH_TABLE: [&str; 25] = [
     "alarm list",
     "backup list",
     "config history",
@@ -15,6 +15,7 @@ const WITH_TABLE: [&str; 24] = [
     "config readers",
     "context list",
     "endpoint",
+    "environment list",
     "history",
     "inspect",
     "instance show",

@@ -49,7 +49,7 @@ enum ProblemCommand {
     #[command(after_help = "\
 Examples:
   folkmoot problems
-  folkmoot problems --environment prod             of one environment, and of the cluster
+  folkmoot problems --environment prod             of prod, and of the cluster
   folkmoot problems payments                       of one service
   folkmoot problems host:                          of all hosts
   folkmoot problems job: --all                     of all jobs

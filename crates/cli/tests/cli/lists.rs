@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use crate::support::{Server, eventually, failure, folkmoot, post, run, spawn, text};
 
 /// Each command that lists, with its header. `URL` stands for the destination of backups.
-const LISTS: [(&str, &str); 24] = [
+const LISTS: [(&str, &str); 25] = [
     ("alarm list", "MEMBER ALARM"),
     ("backup list URL", "TIME REVISION SIZE NAME"),
     ("config history shop", "RELEASE TIME AUTHOR KIND STATE ITEMS MESSAGE"),
@@ -21,6 +21,7 @@ const LISTS: [(&str, &str); 24] = [
         "endpoint status",
         "ENDPOINT ID LEADER LEARNER VERSION REVISION DB SIZE IN USE QUOTA TERM INDEX APPLIED ERRORS",
     ),
+    ("environment list", "NAME KEYS READABLE SELECTED"),
     ("history key", "REVISION TIME USER ADDRESS VALUE"),
     ("job list", "NAME SCHEDULE STATE REPLICAS LAST RUN RESULT"),
     ("job runs report", "TICK ATTEMPT STATE RUNNER STARTED DURATION SKIPPED ERROR"),
@@ -95,6 +96,7 @@ fn every_list_has_a_header_and_a_json_form() {
 
     for line in [
         "put key value",
+        "put key value --environment prod",
         "put .folkmoot/recipes/mail/queue x",
         "put mail/items/1 hello",
         "registry expect missing --min 1",

@@ -19,7 +19,7 @@ Examples:
   export FOLKMOOT_ENVIRONMENT=prod
   folkmoot config copy shop --from-environment staging --dry-run
   folkmoot config copy shop --from-environment staging --rev 41 --wait
-  folkmoot config copy shop --from-environment ''  from outside all environments
+  folkmoot config copy shop --from-environment ''  from no environment
   folkmoot config copy shop outlet                 within the environment")]
 pub(super) struct CopyArgs {
     /// Configuration namespace to copy

@@ -92,9 +92,10 @@ async fn namespaces(context: &Context, store: &Client) -> Result<()> {
     }
 
     if rows.is_empty() {
-        note_with_environment(
-            "no configuration yet, create one with: folkmoot config set NAMESPACE PATH VALUE",
-        );
+        note_with_environment(&format!(
+            "no configuration yet, `folkmoot config set{} NAMESPACE PATH VALUE` creates one",
+            crate::environment::flag()
+        ));
     }
     let titles = ["NAMESPACE", "RELEASE", "TIME", "AUTHOR", "KIND", "READERS"];
     context.printer.print_list(titles, rows, || documents.into())
