@@ -4,7 +4,9 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"fmt"
 	"maps"
+	"net/netip"
 	"slices"
 	"time"
 
@@ -49,6 +51,8 @@ type step struct {
 	record  *store.KeyValue
 	service string
 	address string
+	// sockets is set only for an expiry.
+	sockets []string
 	ttl     time.Duration
 	time    time.Time
 	// isTaken is set for an expiry whose address another service has taken.
@@ -59,11 +63,26 @@ type step struct {
 func (s *step) renewed() time.Time { return s.time.Add(-s.ttl) }
 
 func (s *step) sizeBytes() int {
-	return stepBytes + len(s.record.Key) + len(s.record.Value) + len(s.address)
+	return stepBytes + len(s.record.Key) + len(s.record.Value) + len(s.address)*(1+len(s.sockets))
 }
 
 func (i *Instance) takesCalls() bool {
 	return i != nil && (i.Health == Up || i.Health == Degraded) && i.Weight > 0
+}
+
+// sockets returns the host with each of its ports, in a form that is equal for all spellings of the host.
+func (i *Instance) sockets() (sockets []string) {
+	if i == nil {
+		return nil
+	}
+	host := lowerASCII(i.Host)
+	if ip, err := netip.ParseAddr(host); err == nil {
+		host = ip.Unmap().String()
+	}
+	for _, port := range i.Ports {
+		sockets = append(sockets, fmt.Sprint(host, " ", port))
+	}
+	return append(sockets, fmt.Sprint(host, " ", i.Port))
 }
 
 // stepOf returns nil if the key is an instance neither before nor after the change.
@@ -101,6 +120,7 @@ func (l layout) stepOf(change store.Change) *step {
 	case change.IsSilentExpiry:
 		s.effect = effectExpired
 		s.record = record(change.Previous)
+		s.sockets = instance.sockets()
 	default:
 		s.effect = effectStopped
 	}
@@ -256,8 +276,8 @@ func (r Registry) markTaken(ctx context.Context, found endings) (isComplete bool
 	var ageMax time.Duration
 	for _, steps := range found.steps {
 		for _, s := range steps {
-			if s.effect == effectExpired {
-				expiries[s.address] = append(expiries[s.address], s)
+			for _, socket := range s.sockets {
+				expiries[socket] = append(expiries[socket], s)
 				ageMax = max(ageMax, found.storeTime.Sub(s.renewed()))
 			}
 		}
@@ -272,12 +292,13 @@ func (r Registry) markTaken(ctx context.Context, found endings) (isComplete bool
 			return r.layout.read(&store.KeyValue{Key: change.Key, Value: value, Lease: change.Lease})
 		}
 		claim := read(change.Value)
-		if before := read(change.Previous); claim == nil || (before != nil && before.Addr() == claim.Addr()) {
-			return true
-		}
-		for _, s := range expiries[claim.Addr()] {
-			isOther := claim.Service != s.service && change.Lease != s.record.Lease
-			s.isTaken = s.isTaken || (isOther && !time.UnixMilli(change.TimeMs).Before(s.renewed()))
+		before := read(change.Previous).sockets()
+		for _, socket := range claim.sockets() {
+			for _, s := range expiries[socket] {
+				isOther := claim.Service != s.service && change.Lease != s.record.Lease
+				isNew := !slices.Contains(before, socket) && !time.UnixMilli(change.TimeMs).Before(s.renewed())
+				s.isTaken = s.isTaken || (isOther && isNew)
+			}
 		}
 		return true
 	})

@@ -297,7 +297,7 @@ func (v *serviceView) selectMissing(gone []*store.KeyValue) map[string]keptInsta
 	added := map[string]keptInstance{}
 	for _, kv := range gone {
 		if instance := v.registry.layout.read(kv); keep > 0 && instance.takesCalls() {
-			last := &step{record: kv, service: instance.Service, address: instance.Addr()}
+			last := &step{record: kv, service: instance.Service, address: instance.Addr(), sockets: instance.sockets()}
 			added[string(kv.Key)] = keptInstance{last, 0, time.Now().Add(keep)}
 		}
 	}
@@ -323,17 +323,20 @@ func (v *serviceView) dropReplaced(kept map[string]keptInstance, records []*stor
 	}
 
 	isServing := map[string]bool{}
-	createdByAddress := map[string]int64{}
+	createdBySocket := map[string]int64{}
 	for _, kv := range records {
 		delete(kept, string(kv.Key))
 		if instance := v.registry.layout.read(kv); instance != nil {
-			createdByAddress[instance.Addr()] = max(createdByAddress[instance.Addr()], kv.CreateRevision)
+			for _, socket := range instance.sockets() {
+				createdBySocket[socket] = max(createdBySocket[socket], kv.CreateRevision)
+			}
 			isServing[instance.Service] = isServing[instance.Service] || instance.takesCalls()
 		}
 	}
 
 	for key, one := range kept {
-		if isServing[one.service] || createdByAddress[one.address] > one.revision {
+		isTaken := func(socket string) bool { return createdBySocket[socket] > one.revision }
+		if isServing[one.service] || slices.ContainsFunc(one.sockets, isTaken) {
 			dropped = append(dropped, one.record)
 			delete(kept, key)
 		}

@@ -169,7 +169,9 @@ impl EndingReader {
         let mut since_ms = now_ms;
         for (service, steps) in &endings.steps {
             for step in steps.iter().filter(|step| step.is_expiry()) {
-                expiries.entry(&step.address).or_default().push((service, step));
+                for socket in &step.sockets {
+                    expiries.entry(socket).or_default().push((service, step));
+                }
                 since_ms = since_ms.min(step.renewed_ms());
             }
         }
@@ -183,7 +185,7 @@ impl EndingReader {
         let namespace = [self.layout.keys(None)?];
         let scan = self.scan(&namespace, 0, recent, |change| {
             let Some(claim) = Claim::of(&self.layout, change) else { return true };
-            for (service, step) in expiries.get(&claim.address).into_iter().flatten() {
+            for (service, step) in claim.sockets.iter().filter_map(|socket| expiries.get(socket)).flatten() {
                 if claim.ends(service, step) {
                     endings.taken.insert((step.record.mod_revision, step.record.key.clone()));
                 }

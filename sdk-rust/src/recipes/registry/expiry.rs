@@ -35,7 +35,9 @@ pub(super) struct Step {
     effect: Effect,
     /// Has the revision of the change. Only an expiry has a value, which is the last one.
     pub record: KeyValue,
-    pub address: String,
+    address: String,
+    /// See [`Instance::sockets`].
+    pub sockets: Vec<String>,
     ttl: Duration,
     time_ms: i64,
 }
@@ -72,13 +74,15 @@ impl Step {
             effect,
             record: record(last_value.unwrap_or_default()),
             address: instance.addr(),
+            sockets: if effect == Effect::Expired { instance.sockets() } else { Vec::new() },
             ttl: ttl.min(TTL_MAX),
             time_ms: change.revision_meta.time_ms.unwrap_or_default(),
         })
     }
 
     pub fn size_bytes(&self) -> usize {
-        ENTRY_BYTES + self.record.key.len() + self.record.value.len() + self.address.len()
+        let socket_bytes: usize = self.sockets.iter().map(String::len).sum();
+        ENTRY_BYTES + self.record.key.len() + self.record.value.len() + self.address.len() + socket_bytes
     }
 
     pub fn is_expiry(&self) -> bool {
@@ -96,36 +100,37 @@ impl Step {
     }
 }
 
-/// The registration of an address.
+/// The registration of new addresses.
 #[derive(Debug)]
 pub(super) struct Claim {
-    pub address: String,
+    pub sockets: Vec<String>,
     service: String,
     lease: i64,
     time_ms: i64,
 }
 
 impl Claim {
-    /// Returns `None` unless the change gives its key a new address.
+    /// Returns `None` unless the key is an instance after the change.
     pub fn of(layout: &Layout, change: &KeyChange) -> Option<Self> {
         let read = |value: &Option<Bytes>| {
             let (key, value) = (change.key.clone(), value.clone()?);
             layout.read(&KeyValue { key, value, lease: change.lease, ..KeyValue::default() })
         };
         let instance = read(&change.value)?;
-        let address = instance.addr();
-        if read(&change.previous).is_some_and(|before| before.addr() == address) {
-            return None;
-        }
+        let before = read(&change.previous).map(|before| before.sockets()).unwrap_or_default();
+        let mut sockets = instance.sockets();
+        sockets.retain(|socket| !before.contains(socket));
+
         let time_ms = change.revision_meta.time_ms.unwrap_or_default();
-        Some(Self { address, service: instance.service, lease: change.lease, time_ms })
+        Some(Self { sockets, service: instance.service, lease: change.lease, time_ms })
     }
 
     /// Returns whether another service has taken the address of an expired instance of `service`. That can happen before
     /// the expiry, but not before the last renewal: until then, the two were services of one server.
     pub fn ends(&self, service: &str, expiry: &Step) -> bool {
         let is_other = self.service != service && self.lease != expiry.record.lease;
-        is_other && self.address == expiry.address && self.time_ms >= expiry.renewed_ms()
+        let overlaps = self.sockets.iter().any(|socket| expiry.sockets.contains(socket));
+        is_other && overlaps && self.time_ms >= expiry.renewed_ms()
     }
 }
 

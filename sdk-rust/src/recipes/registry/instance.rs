@@ -212,6 +212,13 @@ impl Instance {
         }
     }
 
+    /// Returns the host with each of its ports, in a form that is equal for all spellings of the host.
+    pub(super) fn sockets(&self) -> Vec<String> {
+        let ip = self.host.parse::<std::net::IpAddr>();
+        let host = ip.map_or_else(|_| self.host.to_ascii_lowercase(), |ip| ip.to_canonical().to_string());
+        self.ports.values().chain([&self.port]).map(|port| format!("{host} {port}")).collect()
+    }
+
     /// Returns whether the instance is healthy and has a weight.
     #[doc(hidden)]
     pub fn takes_calls(&self) -> bool {

@@ -26,7 +26,7 @@ use crate::view::{PrefixView, ViewEvent};
 struct Kept {
     service: String,
     record: KeyValue,
-    address: String,
+    sockets: Vec<String>,
     /// A record that is created after this revision can take the address.
     revision: i64,
     until: Instant,
@@ -34,7 +34,8 @@ struct Kept {
 
 impl Kept {
     fn size_bytes(&self) -> usize {
-        ENTRY_BYTES + self.record.key.len() + self.record.value.len() + self.address.len()
+        let socket_bytes: usize = self.sockets.iter().map(String::len).sum();
+        ENTRY_BYTES + self.record.key.len() + self.record.value.len() + socket_bytes
     }
 }
 
@@ -311,7 +312,7 @@ impl ServiceView {
                 let kept = Kept {
                     service: service.clone(),
                     record: expiry.record.clone(),
-                    address: expiry.address.clone(),
+                    sockets: expiry.sockets.clone(),
                     revision: expiry.record.mod_revision,
                     until,
                 };
@@ -344,9 +345,9 @@ impl ServiceView {
         let until = Instant::now() + self.keep_replaced;
         for record in gone {
             let Some(instance) = layout.read(record).filter(Instance::takes_calls) else { continue };
-            let address = instance.addr();
+            let sockets = instance.sockets();
             let kept =
-                Kept { service: instance.service, record: record.clone(), address, revision: 0, until };
+                Kept { service: instance.service, record: record.clone(), sockets, revision: 0, until };
             added.insert(record.key.clone(), kept);
         }
         drop_replaced(&mut added, layout, self.registered.values());
@@ -413,19 +414,24 @@ fn drop_replaced<'a>(
     }
 
     let mut serving = BTreeSet::new();
-    let mut created_by_address = BTreeMap::new();
+    let mut created_by_socket = BTreeMap::new();
     for kv in records {
         dropped.extend(kept.remove(&kv.key).map(|kept| kept.record));
         let Some(instance) = layout.read(kv) else { continue };
-        let created = created_by_address.entry(instance.addr()).or_insert(0);
-        *created = kv.create_revision.max(*created);
+        for socket in instance.sockets() {
+            let created = created_by_socket.entry(socket).or_insert(0);
+            *created = kv.create_revision.max(*created);
+        }
         if instance.takes_calls() {
             serving.insert(instance.service);
         }
     }
 
-    kept.retain(|_, Kept { service, record, address, revision, .. }| {
-        let is_address_taken = created_by_address.get(address).is_some_and(|created| created > revision);
+    kept.retain(|_, Kept { service, record, sockets, revision, .. }| {
+        let is_address_taken = sockets
+            .iter()
+            .filter_map(|socket| created_by_socket.get(socket))
+            .any(|created| created > revision);
         let is_replaced = is_address_taken || serving.contains(service);
         if is_replaced {
             dropped.push(record.clone());

@@ -13,8 +13,8 @@ steps:
   - {ctl: partition, args: {client: a}}
   - {ctl: wait_until, args: {prefix: services/, count: 0, within: 15}}
   - {actor: b, op: balancer.instances, args: {handle: old}, eventually: [{id: one}, {id: two}]}
-  # The address stays taken although that registration is gone again.
-  - {ctl: put, args: {key: services/prod/billing/x, value: '{"Addr":"h:1"}'}}
+  # A named port takes the address too, and it stays taken although that registration is gone again.
+  - {ctl: put, args: {key: services/prod/billing/x, value: '{"Addr":"H:9","Metadata":{"ports":{"admin":1}}}'}}
   - {ctl: delete, args: {key: services/prod/billing/x}}
   - {actor: b, op: balancer.instances, args: {handle: old}, eventually: [{id: two}]}
   - {actor: b, op: registry.balancer, args: {namespace: prod, service: api}, save: new}
