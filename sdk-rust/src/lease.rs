@@ -9,7 +9,9 @@ use crate::client::Client;
 use crate::clock::BootInstant;
 use crate::error::{Error, ErrorKind, Result};
 use crate::kv::Header;
-use crate::lease_keeper::calls::{GrantedBy, keep_alive_once, revoke, send_revoke, stub};
+use crate::lease_deadline::REVOKED_LEASE_TTL;
+use crate::lease_keeper::calls::{GrantedBy, keep_alive_once, revoke, send_revoke, stub, until_login_ends};
+use crate::logins::TOKEN_LOGIN;
 use crate::messages::Messages;
 use crate::runtime;
 use crate::transport::status::{self, Fault};
@@ -19,6 +21,8 @@ use crate::transport::{CallOptions, ClientSecret, Connections, RENEWALS_MAX};
 const FIRST_ATTEMPT_DIVISOR: u32 = 8;
 /// Pause between the attempts of a single keepalive.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
+/// Longest pause between the single keepalives of a client with an API token.
+const TOKEN_PAUSE_MAX: Duration = Duration::from_secs(REVOKED_LEASE_TTL.as_secs() / 3);
 
 /// A granted lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -203,7 +207,8 @@ impl Client {
         Ok(response.leases.into_iter().map(|lease| lease.id).collect())
     }
 
-    /// Renews a lease once. Sessions renew their leases automatically.
+    /// Renews a lease once. Sessions renew their leases automatically. To outlast the rotation of an API token, repeat
+    /// this call every 5 s, however long the TTL is (S-18).
     ///
     /// # Errors
     /// [`LeaseNotFound`](crate::ErrorKind::LeaseNotFound) if the lease has expired or was revoked.
@@ -213,6 +218,24 @@ impl Client {
     pub async fn lease_keep_alive_once(&self, id: i64) -> Result<Lease> {
         let response = self.messages().lease_keep_alive(id).await?;
         Ok(Lease { id, ttl: from_seconds(response.ttl) })
+    }
+
+    /// Waits between two calls of [`Client::lease_keep_alive_once`], for at most `pause`. Needs a Tokio runtime.
+    ///
+    /// The revocation of an API token shortens its leases (S-18), so such a client renews as soon as its login ends. It
+    /// also renews every few seconds, because a member that hangs can't report that, and one that restarts forgets who
+    /// holds the lease.
+    #[doc(hidden)]
+    pub async fn until_renewal_is_due(&self, pause: Duration) {
+        let has_api_token = |connections: &Connections| {
+            connections.options.credentials.as_ref().is_some_and(|(user, _)| user == TOKEN_LOGIN)
+        };
+        match self.connections() {
+            Ok(connections) if pause > TOKEN_PAUSE_MAX && has_api_token(&connections) => {
+                let _ = tokio::time::timeout(TOKEN_PAUSE_MAX, until_login_ends(&connections)).await;
+            }
+            _ => tokio::time::sleep(pause).await,
+        }
     }
 
     /// Returns the number of keepalive streams.

@@ -79,7 +79,7 @@ const DOWN_MAX: Duration = Duration::from_secs(1);
 /// Part of the store's refusal of a revoked API token.
 const TOKEN_REVOKED: &str = "the API token is unknown or revoked";
 /// The store ends a longer lease this long after the revocation of its API token.
-const REVOKED_LEASE_TTL: Duration = Duration::from_secs(15);
+pub(crate) const REVOKED_LEASE_TTL: Duration = Duration::from_secs(15);
 /// What is left of that time once the client has found out, with a margin.
 const AFTER_REVOCATION: Duration = Duration::from_secs(10);
 

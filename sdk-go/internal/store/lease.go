@@ -49,6 +49,8 @@ func (s *Store) Revoke(ctx context.Context, lease clientv3.LeaseID) (existed boo
 
 // Renew keeps a lease without a session alive, until ctx ends or the store reports that the lease is gone.
 func (s *Store) Renew(ctx context.Context, lease clientv3.LeaseID, ttl time.Duration) {
+	// The revocation of an API token shortens a longer lease, and nothing tells this loop about it (S-18).
+	ttl = min(ttl, revokedLeaseTTL)
 	interval := ttl / intervalDivisor
 	backoff := BackoffWithin(ttl)
 	var avoid *member

@@ -204,6 +204,19 @@ func TestS18_OnlyARevokedTokenEndsALongSessionBeforeItsTTL(t *testing.T) {
 	}
 }
 
+func TestS18_ALongLeaseWithoutASessionIsRenewedBeforeARevocationCanEndIt(t *testing.T) {
+	withCluster(t, 1, Options{}, func(t *testing.T, c *fakeCluster) {
+		lease, _, err := c.Grant(t.Context(), time.Hour)
+		equal(t, err, nil)
+		ctx, cancel := context.WithTimeout(t.Context(), revokedLeaseTTL-time.Second)
+		defer cancel()
+
+		c.Renew(ctx, lease, time.Hour)
+
+		equal(t, c.keepalives.Load(), 3)
+	})
+}
+
 func TestC8_AResponseThatDoesNotMatchItsRequestIsAnError(t *testing.T) {
 	withCluster(t, 1, Options{}, func(t *testing.T, c *fakeCluster) {
 		read := clientv3.OpGet("k")

@@ -12,6 +12,9 @@ use tonic::transport::Channel;
 use crate::error::{ErrorKind, Result};
 use crate::transport::{CallOptions, Connections, UsedToken};
 
+/// Part of the status with which a member refuses a stream, or ends it together with its login.
+const LOGIN_ENDED: &str = "invalid auth token";
+
 /// Whose leases a keepalive stream renews.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum GrantedBy {
@@ -77,6 +80,20 @@ pub(crate) async fn keep_alive_once(
     // Dropping the sender ends the request stream, so keep it until the response has arrived.
     drop(request_sender);
     response
+}
+
+/// Waits until a member ends the client's login, on a keepalive stream without requests. Never returns if that stream
+/// fails for another reason.
+pub(crate) async fn until_login_ends(connections: &Connections) {
+    let (_, link) = connections.pick(None);
+    let requests = futures_util::stream::pending::<pb::LeaseKeepAliveRequest>();
+    let request = connections.stream_request(requests, &connections.current_token());
+    let end =
+        async { stub(link.channel.clone()).lease_keep_alive(request).await?.into_inner().message().await };
+
+    if !end.await.is_err_and(|status| status.message().contains(LOGIN_ENDED)) {
+        std::future::pending::<()>().await;
+    }
 }
 
 /// Turns a channel of keepalives into the request stream of a call. It ends when the sender is dropped.

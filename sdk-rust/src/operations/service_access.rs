@@ -12,10 +12,9 @@ use rand::distr::{Alphanumeric, SampleString as _};
 use super::permissions::{self, RecipePermission};
 use crate::client::Client;
 use crate::error::{Error, ErrorKind, Result};
+use crate::logins::TOKEN_LOGIN;
 use crate::recipes::registry::Layout;
 
-/// The name under which a client logs in with an API token.
-const TOKEN_LOGIN: &str = "token";
 const NAME_BYTES_MAX: usize = 63;
 /// A token's name has at most 64 bytes, including the number that makes it unique.
 const TOKEN_STEM_BYTES_MAX: usize = 56;

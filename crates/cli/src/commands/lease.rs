@@ -224,7 +224,7 @@ async fn renew(context: &Context, id: i64, once: bool) -> Result<()> {
         if once {
             return Ok(());
         }
-        tokio::time::sleep(pause(response.ttl)).await;
+        store.until_renewal_is_due(pause(response.ttl)).await;
     }
 }
 

@@ -64,7 +64,7 @@ async fn renew(client: Client, lease: i64, ttl: Duration) {
         match client.lease_keep_alive_once(lease).await {
             Ok(renewed) => {
                 backoff.reset();
-                sleep(renewed.ttl / RENEWALS_PER_TTL).await;
+                client.until_renewal_is_due(renewed.ttl / RENEWALS_PER_TTL).await;
             }
             Err(error) if matches!(error.kind(), ErrorKind::LeaseNotFound | ErrorKind::Closed) => return,
             Err(error) => {

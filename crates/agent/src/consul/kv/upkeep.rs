@@ -147,7 +147,7 @@ impl Store {
             } else {
                 trouble.end();
             }
-            sleep(pause).await;
+            self.client.until_renewal_is_due(pause).await;
         }
     }
 
