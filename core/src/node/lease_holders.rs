@@ -262,9 +262,9 @@ impl Node {
         let mut leases = Vec::new();
         for (id, lease) in slice.iter().copied().filter(|(_, lease)| is_long(lease)) {
             let Some(first_key) = lease.keys().first_from(&[]).cloned() else { continue };
-            let holder = self.lessor.holders.of(id, lease).filter(|holder| !holder.is_replaced);
-            let holder = holder.map(|holder| holder.login.name);
+            let holder = self.lessor.holders.of(id, lease);
             if self.is_selected(filter, id, holder.as_ref()) {
+                let holder = holder.map(|holder| holder.login.name);
                 let key_count = lease.keys().len();
                 leases.push(HeldLease { id, ttl: lease.granted_ttl, holder, first_key, key_count });
             }
@@ -274,7 +274,7 @@ impl Node {
         self.replies.push((slot, Ok(Reply::HeldLeases { leases, next })));
     }
 
-    fn is_selected(&self, filter: &HolderFilter, id: LeaseId, holder: Option<&Arc<str>>) -> bool {
+    fn is_selected(&self, filter: &HolderFilter, id: LeaseId, holder: Option<&Holder>) -> bool {
         let auth = self.machine.auth();
         let may_renew =
             |user: &Arc<str>| self.may_renew(&Identity::new(Arc::clone(user), auth.revision()), id);
@@ -283,11 +283,12 @@ impl Node {
             suffix.is_some_and(|suffix| suffix.is_empty() || suffix.starts_with('#'))
         };
 
-        // A deleted user's lease that still exists has usually passed to a successor, which another member knows.
-        match holder.filter(|holder| auth.user(holder).is_some()) {
-            Some(holder) => is_named(holder) && !(filter.only_denied && may_renew(holder)),
-            None => !filter.only_denied && filter.user.as_ref().is_some_and(may_renew),
-        }
+        let Some(Holder { login: Identity { name, .. }, is_replaced, .. }) = holder else {
+            return !filter.only_denied && filter.user.as_ref().is_some_and(may_renew);
+        };
+        // The lease of a deleted user is about to end, or has passed to a successor that another member knows.
+        let is_current = !is_replaced && auth.user(name).is_some();
+        is_current && is_named(name) && !(filter.only_denied && may_renew(name))
     }
 }
 

@@ -81,6 +81,9 @@ def test_s_18_a_revocation_ends_the_leases_that_no_valid_login_holds_and_a_rotat
         env = {"FOLKMOOT_ENDPOINTS": member.endpoint, "FOLKMOOT_USER": "token", "FOLKMOOT_PASSWORD_FILE": name}
         return site.spawn(site.folkmoot, *words, log=site.folder / f"{name}.log", env=env)
 
+    def log(name):
+        return (site.folder / f"{name}.log").read_text()
+
     def consul(path, body=b""):
         request = urllib.request.Request(f"http://{agent}/v1/{path}", body, method="PUT")
         return json.load(urllib.request.urlopen(request))
@@ -107,20 +110,88 @@ def test_s_18_a_revocation_ends_the_leases_that_no_valid_login_holds_and_a_rotat
     rotated = spawn("rotated", third, "lock", "--ttl=3600", "shop/rotated")
     abandoned = leased_key("abandoned")
     third.run(f"--user=token:{new}", "lease", "keep-alive", "--once", leased_key("adopted"))
-    until(lambda: len(names()) == 4)
-    for name in "rotated", "agent":
+    spawn("kept", third, "lease", "keep-alive", leased_key("kept"))
+    spawn("late", first, "lease", "keep-alive", leased_key("late"))
+    until(lambda: len(names()) == 6 and "keepalived" in log("kept") and "keepalived" in log("late"))
+    for name in "rotated", "agent", "kept":
         (site.folder / name).write_text(new)
 
     output = first.run(ROOT_LOGIN, "token", "revoke", "old")
 
     assert "end in 15 s" in output and f"{abandoned}    # holder=token:old" in output
+    until(lambda: "not renewed, retrying" in log("late"))
+    (site.folder / "late").write_text(new)
     until(lambda: stolen.poll() is not None)
     assert "stolen" in names(), "the holder gives up before the next one can start"
     until(lambda: not {"stolen", "abandoned"} & names())
-    assert names() == {"rotated", "adopted"} and rotated.poll() is None
+    assert names() == {"rotated", "adopted", "kept", "late"} and rotated.poll() is None
     for kv in first.call("kv/range", root, key=b64("shop/"), range_end=b64("shop0"))["kvs"]:
         assert int(first.call("lease/timetolive", root, ID=kv["lease"])["TTL"]) > 3000
     assert consul(f"session/renew/{session}")
+
+
+def test_a_revocation_lists_only_its_own_leases_and_apart_those_that_no_member_knows(site):
+    members = start(site, count=3)
+    first, second, third = members
+    secrets = {name: create_token(first, name, "1d") for name in ("a", "b", "b2", "forgotten", "unused")}
+
+    def run(line):
+        return first.run(ROOT_LOGIN, *line.split())
+
+    def leased_key(password, user="token", key=None):
+        login = log_in(second, password, user)
+        lease = second.call("lease/grant", login, TTL=3600)["ID"]
+        second.put(key or f"shop/{lease}", "v", token=login, lease=lease)
+        return f"{int(lease):016x}"
+
+    def listed(output):
+        """Returns the holder of each lease above the heading for unknown ones, and the leases below it."""
+        parts = output.partition("No member knows who holds")[::2]
+        own, unknown = (dict(re.findall(r"lease revoke (\w+) +# holder=(\S+)", part)) for part in parts)
+        assert "unknown" not in own.values() and set(unknown.values()) <= {"unknown"}
+        assert not unknown or "check the keys first" in output
+        return own, set(unknown)
+
+    def restart(member):
+        member.stop()
+        member.launch()
+        until(lambda: member.call("kv/range", log_in(member, "secret", "root"), key=b64("shop/")))
+
+    forgotten = leased_key(secrets["forgotten"])
+    remembered = leased_key(secrets["b"])
+    for member in members:
+        restart(member)
+    third.run(f"--user=token:{secrets['b2']}", "lease", "keep-alive", "--once", remembered)
+
+    for name in "kim", "ann":
+        run(f"user add {name}:pw")
+    run("user grant-role kim root")
+    run("user grant-role ann shop")
+    of_kim, of_ann, of_a = leased_key("pw", "kim"), leased_key("pw", "ann"), leased_key(secrets["a"])
+    rotated = leased_key(secrets["b"])
+    third.run(f"--user=token:{secrets['b2']}", "lease", "keep-alive", "--once", rotated)
+
+    # The command's only endpoint is the first member, and just the third has seen b2.
+    output = run("user delete kim")
+    assert listed(output) == ({of_kim: "kim"}, {forgotten}) and "After someone had root" in output
+    output = run("user delete ann")
+    assert listed(output) == ({of_ann: "ann"}, {forgotten}) and "had root" not in output
+    assert listed(run("token revoke a")) == ({of_a: "token:a"}, {forgotten})
+    assert listed(run("token revoke b")) == ({}, {forgotten})
+    output = run("token revoke unused")
+    assert listed(output) == ({}, {forgotten}) and "After someone had root" in output
+    assert listed(run("token revoke forgotten")) == ({}, {forgotten})
+
+    password = re.search(r"FOLKMOOT_PASSWORD=(\S+)", run("service add web"))[1].strip("'")
+    of_service = leased_key(password, key="apps/web/a")
+    output = run("service delete web")
+    assert listed(output) == ({of_service: "token:web"}, set()) and "end in 15 s" in output
+    assert "Not every member" not in output
+
+    second.stop()
+    until(lambda: first.call("kv/range", log_in(first, "secret", "root"), key=b64("shop/")))
+    output = run("token revoke b2")
+    assert listed(output) == ({remembered: "token:b2"}, {forgotten}) and "Not every member" in output
 
 
 def test_each_command_that_takes_access_away_lists_what_stays(site):
@@ -159,7 +230,8 @@ def test_each_command_that_takes_access_away_lists_what_stays(site):
     remedy = holder("admin")
     run("user grant-role admin root")
     member.run("--user=admin:pw", "token", "create", "spare", "--role=root")
-    passwd = f"echo new | {site.folkmoot} --endpoints={member.endpoint} --user=admin:pw user passwd admin --interactive=false"
+    as_admin = f"{site.folkmoot} --endpoints={member.endpoint} --user=admin:pw"
+    passwd = f"echo new | {as_admin} user passwd admin --interactive=false"
     output = site.run("-c", passwd, program="sh")
     assert remedy in output and "folkmoot token revoke spare" in output
     assert "keeps its other roles: admin" in run("user revoke-role admin root")

@@ -44,6 +44,7 @@ pub mod problem;
 pub mod queue;
 pub mod registry;
 mod remaining;
+mod remaining_leases;
 pub mod render;
 pub mod role;
 mod service_access;

@@ -2,14 +2,17 @@
 
 use folkmoot_client::Client;
 use folkmoot_proto::authpb::Permission;
-use folkmoot_proto::folkmootpb::{HeldLease, RemainingAccessResponse};
+use folkmoot_proto::folkmootpb::RemainingAccessResponse;
 use folkmoot_text::shell_word;
 
+use super::remaining_leases::RemainingLeases;
+use crate::context::Context;
 use crate::conventions::conventions;
 use crate::output::list::{printable, short};
 use crate::output::note;
 
 const GUIDE: &str = "docs/guides/revoking.md";
+const ROOT_ROLE: &str = "root";
 /// Begins the name of each role that `--auth-file` owns.
 const DECLARED_ROLE_PREFIX: &str = "auth-file:";
 /// Begins the name of an API token's user.
@@ -22,6 +25,8 @@ const TOKENS_MAX: usize = 20;
 pub enum Revocation<'a> {
     /// A user or an API token is deleted.
     User(&'a str),
+    /// The API tokens with these users are revoked. The deletion of their role is a change of its own.
+    TokensOfService(&'a [String]),
     Password(&'a str),
     RoleOfUser {
         user: &'a str,
@@ -39,18 +44,22 @@ pub enum Revocation<'a> {
 
 impl<'a> Revocation<'a> {
     /// Makes the change, and lists what stays if it succeeds. A failure to find that out doesn't fail the command.
-    pub async fn run<T, E>(self, store: &Client, change: impl Future<Output = Result<T, E>>) -> Result<T, E> {
+    pub async fn run<T, E>(
+        self,
+        context: &Context,
+        store: &Client,
+        change: impl Future<Output = Result<T, E>>,
+    ) -> Result<T, E> {
         if !conventions().lists_remaining_access {
             return change.await;
         }
 
         // These changes may end the caller's own login, so the list is made first.
-        let is_about_credentials = matches!(self, Self::User(_) | Self::Password(_));
-        let (response, lines) = if is_about_credentials {
-            let lines = self.remaining(store).await;
+        let (response, lines) = if self.is_about_credentials() {
+            let lines = self.remaining(context, store).await;
             (change.await?, lines)
         } else {
-            (change.await?, self.remaining(store).await)
+            (change.await?, self.remaining(context, store).await)
         };
 
         let lines = lines.unwrap_or_else(|error| {
@@ -65,28 +74,71 @@ impl<'a> Revocation<'a> {
         Ok(response)
     }
 
+    fn is_about_credentials(self) -> bool {
+        matches!(self, Self::User(_) | Self::TokensOfService(_) | Self::Password(_))
+    }
+
     fn user(self) -> Option<&'a str> {
         match self {
             Self::User(user) | Self::Password(user) | Self::RoleOfUser { user, .. } => Some(user),
-            Self::Role(_) | Self::Permission { .. } => None,
+            Self::TokensOfService(_) | Self::Role(_) | Self::Permission { .. } => None,
         }
     }
 
-    async fn remaining(self, store: &Client) -> folkmoot_client::Result<Vec<String>> {
+    async fn remaining(self, context: &Context, store: &Client) -> folkmoot_client::Result<Vec<String>> {
+        let is_enforced = store.auth().is_enabled().await?;
+        let mut leases = RemainingLeases::default();
+        if let Self::TokensOfService(users) = self {
+            for user in users.iter().filter(|_| is_enforced) {
+                let access = store.logins().remaining_access(user, false).await?;
+                leases.add_confirmed(context, user, access).await;
+            }
+            return Ok(leases.lines(true));
+        }
+
         // Nobody has access to lose.
-        if !store.auth().is_enabled().await? {
+        if !is_enforced {
             return Ok(vec!["Authentication is disabled, so every client can still do everything.".into()]);
         }
-        let only_denied = !matches!(self, Self::User(_) | Self::Password(_));
-        let access = store.logins().remaining_access(self.user().unwrap_or_default(), only_denied).await?;
+        let user = self.user().unwrap_or_default();
+        let access = store.logins().remaining_access(user, !self.is_about_credentials()).await?;
 
         let mut lines = Vec::from_iter(self.credentials(&access));
         lines.extend(self.other_grants(store).await?);
-        if let Some(user) = self.user() {
+        if self.ends_root_access(store).await? {
+            lines.push(format!(
+                "{user} had the role root, so the users and roles that it has created or changed stay: see \"After \
+                 someone had root\" in {GUIDE}."
+            ));
+        }
+        if self.user().is_some() {
             lines.extend(created_tokens(store, user).await?);
         }
-        lines.extend(self.leases(&access));
+
+        if self.is_about_credentials() {
+            leases.add_confirmed(context, user, access).await;
+        } else {
+            leases.add(access);
+        }
+        lines.extend(leases.lines(matches!(self, Self::User(_)) && user.starts_with(TOKEN_USER_PREFIX)));
         Ok(lines)
+    }
+
+    /// Returns whether the change takes the role `root` from a user or an API token.
+    async fn ends_root_access(self, store: &Client) -> folkmoot_client::Result<bool> {
+        let roles = match self {
+            Self::RoleOfUser { role, .. } => return Ok(role == ROOT_ROLE),
+            Self::User(user) => match user.strip_prefix(TOKEN_USER_PREFIX) {
+                Some(name) => {
+                    let token = store.logins().tokens().await?.into_iter().find(|token| token.name == name);
+                    token.map(|token| token.roles).unwrap_or_default()
+                }
+                // The change itself reports a missing user.
+                None => store.auth().user_roles(user).await.unwrap_or_default(),
+            },
+            _ => return Ok(false),
+        };
+        Ok(roles.iter().any(|role| role == ROOT_ROLE))
     }
 
     /// Describes a credential that the change can't take back.
@@ -119,7 +171,7 @@ impl<'a> Revocation<'a> {
                 let role = format!("{DECLARED_ROLE_PREFIX}{user}");
                 store.auth().roles().await?.contains(&role).then_some(user)
             }
-            Self::Password(_) => None,
+            Self::TokensOfService(_) | Self::Password(_) => None,
             Self::RoleOfUser { user, role } => {
                 let kept = store.auth().user_roles(user).await?;
                 if !kept.is_empty() {
@@ -152,33 +204,6 @@ impl<'a> Revocation<'a> {
         }));
         Ok(lines)
     }
-
-    fn leases(self, access: &RemainingAccessResponse) -> Vec<String> {
-        if access.leases.is_empty() {
-            return Vec::new();
-        }
-        let heading = match self {
-            Self::User(user) if user.starts_with(TOKEN_USER_PREFIX) => format!(
-                "The token's leases end in {} s, unless a valid login renews them. One with an unknown holder may stay.",
-                access.revoked_lease_ttl
-            ),
-            _ => "These leases keep their keys and locks for up to their TTL, unless a permitted login renews them.".into(),
-        };
-
-        let mut lines = vec![format!("{heading} To end one now:")];
-        lines.extend(access.leases.iter().map(lease_line));
-        let unlisted = access.lease_count.saturating_sub(access.leases.len() as u64);
-        if unlisted > 0 {
-            lines.push(format!("  and {unlisted} more"));
-        }
-        lines
-    }
-}
-
-fn lease_line(HeldLease { id, ttl, holder, first_key, key_count }: &HeldLease) -> String {
-    let holder = if holder.is_empty() { "unknown" } else { holder };
-    let key = short(&String::from_utf8_lossy(first_key));
-    format!("  folkmoot lease revoke {id:016x}    # holder={holder} ttl={ttl}s keys={key_count} first={key}")
 }
 
 /// Lists the API tokens that a user has created. They don't depend on their creator.

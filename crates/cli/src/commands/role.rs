@@ -136,7 +136,7 @@ impl RoleArgs {
                 let delete = async {
                     print_change(context, text, store.messages().role_delete(request).await?.header)
                 };
-                Revocation::Role(&role).run(&store, delete).await
+                Revocation::Role(&role).run(context, &store, delete).await
             }
             RoleCommand::Get { role } => {
                 let response = store().await?.role_get(AuthRoleGetRequest { role: role.clone() }).await?;
@@ -183,7 +183,7 @@ impl RoleArgs {
                     )
                 };
                 Revocation::Permission { role: &role, key: &key, range_end: &range_end }
-                    .run(&store, revoke)
+                    .run(context, &store, revoke)
                     .await
             }
         }
@@ -209,7 +209,7 @@ async fn grant(
 
     let change =
         async { print_change(context, text, store.messages().role_grant_permission(request).await?.header) };
-    if is_narrower { Revocation::Role(&role).run(store, change).await } else { change.await }
+    if is_narrower { Revocation::Role(&role).run(context, store, change).await } else { change.await }
 }
 
 async fn print_roles(context: &Context) -> Result<()> {

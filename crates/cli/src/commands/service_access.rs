@@ -7,7 +7,7 @@ use folkmoot_client::service_access::{Credentials, Existing, ServiceAccess};
 use folkmoot_text::shell_word;
 use serde_json::{Map, Value, json};
 
-use super::remaining::Revocation;
+use super::remaining::{Revocation, TOKEN_USER_PREFIX};
 use crate::client::ConnectOptions;
 use crate::context::Context;
 use crate::failure::{Failure, Result};
@@ -38,7 +38,8 @@ pub struct AddArgs {
 
 /// Delete the role and revoke the tokens that `service add` has created
 ///
-/// The service's instances lose their access at once. Its configuration and its keys stay.
+/// The service's instances lose their access at once, and their leases within 15 s. Its configuration and its other
+/// keys stay.
 #[derive(Args)]
 #[command(after_help = "Examples:\n  folkmoot service delete shop --environment prod")]
 pub struct DeleteArgs {
@@ -138,6 +139,14 @@ impl DeleteArgs {
             let text = format!("Role {role} and its credentials deleted");
             context.printer.print(|| plain::lines([text]), || json!({ "deleted": role }))
         };
-        Revocation::Role(&role).run(&store, delete).await
+        let delete = Revocation::Role(&role).run(context, &store, delete);
+        match access.existing().await? {
+            Existing::Tokens { own, .. } if !own.is_empty() => {
+                let users =
+                    Vec::from_iter(own.iter().map(|token| format!("{TOKEN_USER_PREFIX}{}", token.name)));
+                Revocation::TokensOfService(&users).run(context, &store, delete).await
+            }
+            _ => delete.await,
+        }
     }
 }

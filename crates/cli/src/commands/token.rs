@@ -89,7 +89,7 @@ impl TokenArgs {
                     let text = || plain::lines([format!("Token {name} revoked")]);
                     context.printer.print(text, || json!({ "revoked": name }))
                 };
-                Revocation::User(&format!("{TOKEN_USER_PREFIX}{name}")).run(&store, revoke).await
+                Revocation::User(&format!("{TOKEN_USER_PREFIX}{name}")).run(context, &store, revoke).await
             }
         }
     }

@@ -146,7 +146,7 @@ impl UserArgs {
                 let delete = async {
                     print_change(context, text, store.messages().user_delete(request).await?.header)
                 };
-                Revocation::User(&name).run(&store, delete).await
+                Revocation::User(&name).run(context, &store, delete).await
             }
             UserCommand::Get { name, detail } => get(context, name, detail).await,
             UserCommand::List => list(context).await,
@@ -162,7 +162,7 @@ impl UserArgs {
                     let response = store.messages().user_change_password(request).await?;
                     print_change(context, "Password updated", response.header)
                 };
-                Revocation::Password(&name).run(&store, change).await
+                Revocation::Password(&name).run(context, &store, change).await
             }
             UserCommand::GrantRole { name: user, role } => {
                 let text = format!("Role {role} is granted to user {user}");
@@ -177,7 +177,7 @@ impl UserArgs {
                 let revoke = async {
                     print_change(context, text, store.messages().user_revoke_role(request).await?.header)
                 };
-                Revocation::RoleOfUser { user: &name, role: &role }.run(&store, revoke).await
+                Revocation::RoleOfUser { user: &name, role: &role }.run(context, &store, revoke).await
             }
         }
     }

@@ -15,7 +15,7 @@ use crate::context::Context;
 use crate::failure::{Failure, Result};
 use crate::values::duration;
 
-mod members;
+pub(super) mod members;
 mod report;
 mod sample;
 mod waiting;
