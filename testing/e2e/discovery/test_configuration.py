@@ -5,6 +5,7 @@ import re
 import shlex
 import signal
 import subprocess
+from pathlib import Path
 
 import pytest
 from stage import HERE, PATIENCE, request, until
@@ -425,6 +426,33 @@ def test_cf_22_the_uptime_counts_from_the_first_successful_check(stage):
     stage.cli("config", "set", "shop", "mode", "slow")
     start(stage, "exec", "config", "exec", "shop", "--only=MODE", *period, "--", "sh", "-c", script)
     until(lambda: "during its health check period" in stage.log("exec"))
+
+
+@pytest.mark.parametrize("last_failure", [3, 6], ids=["within the uptime", "past the uptime"])
+def test_cf_22_a_check_that_goes_down_starts_the_health_check_period_over(stage, last_failure):
+    # The first check passes, and the next ones fail. Each appends its time to a file.
+    log = stage.write("checks", "")
+    check = stage.write("check.sh", f"date +%s.%N >> {log}; n=$(wc -l < {log}); [ $n = 1 -o $n -gt {last_failure} ]")
+    period = ["--min-uptime=3s", "--check-failures=2", f"--check-command=sh {check}"]
+    stage.cli("config", "set", "shop", "mode", "shaky")
+    start(stage, "exec", "config", "exec", "shop", "--only=MODE", *period, "--", "sleep", "600")
+
+    until(lambda: read(stage, "config", "readers", "shop"))
+    stage.cli("config", "set", "shop", "mode", "shaky", "--wait")
+
+    times = [float(line) for line in Path(log).read_text().split()]
+    assert times[-1] - times[last_failure] >= 3
+    assert stage.log("exec").count("period starts over") == 1
+
+
+def test_cf_22_a_check_that_keeps_going_down_fails_the_health_check_period(stage):
+    flag = stage.write("flag", "")
+    check = stage.write("check.sh", f"rm {flag} || ! touch {flag}")
+    period = ["--min-uptime=3s", "--start-timeout=2s", "--check-timeout=1s", "--check-failures=1"]
+    stage.cli("config", "set", "shop", "mode", "shaky")
+    command = ["--only=MODE", *period, f"--check-command=sh {check}", "--", "sleep", "600"]
+    start(stage, "exec", "config", "exec", "shop", *command)
+    until_releases(stage, ("rejected", 0))
 
 
 @pytest.mark.parametrize("ending", ["|| exit 1", "|| sleep 600", "&& sleep 2.5"])

@@ -1,6 +1,5 @@
 //! Decides whether a command of `config exec` works: by its uptime, and by its health check.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use clap::Args;
@@ -13,6 +12,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::child::CredentialArgs;
 use crate::commands::health_check::HealthCheckArgs;
 use crate::failure::Result;
+use crate::output::note;
 use crate::values::{duration, duration_or_zero};
 
 /// Shorter than for the registry, so that a check which begins to fail does so within the health check period.
@@ -31,7 +31,7 @@ pub(super) type Verdict = std::result::Result<(), String>;
 #[command(mut_arg("check_failures", |arg| arg.help("Failures in a row after which the command is down [default: 3]")))]
 #[command(mut_arg("check_successes", |arg| arg.help("Successes in a row after which the command is up again [default: 1]")))]
 pub(super) struct CheckPeriodArgs {
-    /// Time for which the command must run, from its first successful health check if it has one
+    /// Time for which the command must run; with a health check, for which it must stay up
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = duration_or_zero)]
     min_uptime: Duration,
     /// Time from the start within which the health check must first succeed
@@ -88,30 +88,48 @@ pub(super) struct Rules {
 
 /// The last result of a health check.
 struct CheckState {
-    /// After the thresholds. Degraded is not enough, because most commands fail with the exit status 1.
+    /// After the thresholds.
+    status: Health,
+    /// Degraded is not enough, because most commands fail with the exit status 1.
     is_up: bool,
     has_been_up: bool,
-    /// Whether the latest check has begun after the minimum uptime, and has found the command up.
+    /// Whether the latest check has found the command up, whatever the thresholds make of it.
+    has_passed: bool,
+    /// Whether that check has also begun after the command had stayed up for the minimum uptime.
     has_passed_after_uptime: bool,
+    /// The description of the last result that has left the command down.
     output: Option<String>,
 }
 
 impl CheckState {
     fn record(&mut self, report: &Report) {
+        self.status = report.status;
+        self.has_passed = report.has_passed;
         self.is_up = report.status == Health::Up;
         self.has_been_up |= self.is_up;
-        if let Some(output) = report.output {
+        if let Some(output) = report.output.filter(|_| !self.is_up) {
             self.output = Some(output.to_owned());
         }
     }
 
     fn failure(&self) -> String {
-        let output = match &self.output {
-            Some(output) if !self.is_up => output,
-            _ => "no success in time",
-        };
-        format!("health check failed: {output}")
+        match &self.output {
+            Some(output) if !self.is_up => format!("health check failed: {output}"),
+            Some(output) => format!("health check failed: no whole period in good health after: {output}"),
+            None => "health check failed: no success in time".to_owned(),
+        }
     }
+
+    /// Logs that the command has gone down before the end of its period.
+    fn note_interruption(&self) {
+        note(&format!("the health check period starts over once the command recovers; {}", self.failure()));
+    }
+}
+
+/// Waits until the state of a health check meets a condition.
+async fn until(state: &watch::Sender<CheckState>, condition: fn(&CheckState) -> bool) {
+    // `state` is the sender, so the wait cannot fail.
+    let _ = state.subscribe().wait_for(condition).await;
 }
 
 impl Rules {
@@ -130,8 +148,14 @@ impl Rules {
         let (verdict, verdicts) = watch::channel(None);
         let is_up = self.probe.is_none();
         let has_been_up = is_up && self.min_uptime.is_zero();
-        let (check_sender, check_receiver) =
-            watch::channel(CheckState { is_up, has_been_up, has_passed_after_uptime: is_up, output: None });
+        let (check_sender, check_receiver) = watch::channel(CheckState {
+            status: Health::Starting,
+            is_up,
+            has_been_up,
+            has_passed: is_up,
+            has_passed_after_uptime: is_up,
+            output: None,
+        });
         let check = check_receiver.clone();
 
         let rules = self.clone();
@@ -145,34 +169,54 @@ impl Rules {
     /// Runs the health check for ever, and publishes each result in `state`. Returns at once if there is no check.
     async fn check(&self, state: &watch::Sender<CheckState>) {
         let Some(probe) = &self.probe else { return };
-        let mut status = Health::Starting;
+        loop {
+            // A check that is slow or hangs describes an earlier moment, so a new one begins when the uptime is reached.
+            if !self.min_uptime.is_zero() {
+                let status = state.borrow().status;
+                let record = |report: Report| state.send_modify(|state| state.record(&report));
+                tokio::select! {
+                    never = checks::run(probe, self.schedule, &Targets::Any, status, record) => match never {},
+                    () = self.until_uptime(state) => {}
+                }
+            }
 
-        // A check that is slow or hangs describes an earlier moment, so a new one begins when the uptime is reached.
-        if !self.min_uptime.is_zero() {
+            let status = state.borrow().status;
+            let mut has_ended_period = false;
             let record = |report: Report| {
-                status = report.status;
-                state.send_modify(|state| state.record(&report));
+                has_ended_period |= report.has_passed;
+                state.send_modify(|state| {
+                    state.record(&report);
+                    state.has_passed_after_uptime = report.has_passed;
+                });
             };
-            let early_checks = checks::run(probe, self.schedule, &Targets::Any, Health::Starting, record);
-            // The uptime counts from the first success, or else a slow start would use it up.
-            let uptime = async {
-                // `state` is the sender, so the wait cannot fail.
-                let _ = state.subscribe().wait_for(|state| state.has_been_up).await;
-                sleep(self.min_uptime).await;
-            };
+            // A command that goes down needs a whole new period.
             tokio::select! {
-                never = early_checks => match never {},
-                () = uptime => {}
+                never = checks::run(probe, self.schedule, &Targets::Any, status, record) => match never {},
+                () = until(state, |state| !state.is_up), if !self.min_uptime.is_zero() => {}
+            }
+            if !has_ended_period {
+                state.borrow().note_interruption();
             }
         }
+    }
 
-        let record = |report: Report| {
-            state.send_modify(|state| {
-                state.record(&report);
-                state.has_passed_after_uptime = report.has_passed;
-            });
-        };
-        let _: Infallible = checks::run(probe, self.schedule, &Targets::Any, status, record).await;
+    /// Waits until the command has been up for the minimum uptime without a break.
+    async fn until_uptime(&self, state: &watch::Sender<CheckState>) {
+        loop {
+            // The uptime counts from a success, or else a slow start would use it up.
+            until(state, |state| state.is_up).await;
+            let uptime = async {
+                sleep(self.min_uptime).await;
+                // The checks that follow count their failures from zero, so a series of failures must end first.
+                until(state, |state| state.has_passed).await;
+            };
+            tokio::select! {
+                biased;
+                () = until(state, |state| !state.is_up) => {}
+                () = uptime => return,
+            }
+            state.borrow().note_interruption();
+        }
     }
 
     /// Sends the first verdict once the command has passed, or has missed the start timeout or the limit. Then sends a
@@ -194,26 +238,15 @@ impl Rules {
             has_started && timeout(rest, check.wait_for(passes)).await.is_ok()
         };
 
-        let mut has_worked = works;
         loop {
             let outcome = if works { Ok(()) } else { Err(check.borrow().failure()) };
             verdict.send_replace(Some(outcome));
 
             // `is_up` follows the thresholds, so a single failed check need not end a good verdict.
             let has_changed = |state: &CheckState| if works { !state.is_up } else { passes(state) };
-            loop {
-                if check.wait_for(has_changed).await.is_err() {
-                    return;
-                }
-                // A command that has failed works again only after another period, because that clears its failure.
-                if works
-                    || !has_worked
-                    || timeout(self.min_uptime, check.wait_for(|state| !state.is_up)).await.is_err()
-                {
-                    break;
-                }
+            if check.wait_for(has_changed).await.is_err() {
+                return;
             }
-            has_worked = true;
             works = !works;
         }
     }
