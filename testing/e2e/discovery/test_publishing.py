@@ -156,3 +156,19 @@ def test_cf_7_kept_releases_that_fill_a_quota_block_no_rollback(stage, quota):
     roll_back(kept[-1]["number"])
     fill()
     stage.cli("config", "set", "shop", "text", "last" * 500, "--keep=2")
+
+
+def test_a_final_line_break_is_drift_only_if_readers_receive_it(stage):
+    folder = stage.folder / "deploy"
+    folder.mkdir()
+    for name in "n", "motd.txt":
+        stage.cli("config", "set", "shop", name, "1")
+        (folder / name).write_text("1\n")
+
+    output = refusal(stage, "config", "diff", "shop", folder)
+    assert "--- motd.txt" in output and "--- n" not in output
+    assert refusal(stage, "config", "diff", "shop", "motd.txt", folder / "motd.txt")
+    assert stage.cli("config", "diff", "shop", "n", folder / "n") == ""
+
+    (folder / "motd.txt").write_text("1")
+    assert stage.cli("config", "diff", "shop", folder) == ""

@@ -597,6 +597,42 @@ def test_a_purge_finds_all_that_an_encryption_would(stage, path, text):
     assert "purge" in shop.refuses("rollback shop --release=2")
 
 
+def test_cf_24_a_secret_that_changes_for_all_readers_is_no_value_of_the_rollout(stage):
+    shop = Shop(stage)
+    second = Key(stage, "second")
+    shop.run("set shop db.yaml", "port: 1\npassword: one")
+    shop.run("set shop db.port 2 --percent=20")
+
+    changes = [["set shop db.password two"], ["recipients set shop", second.public, shop.key.flag]]
+    for change in *changes, ["set shop db.password three"]:
+        shop.run(*change)
+        for action in "promote", "abort":
+            preview = shop.run(f"{action} shop --dry-run")
+            assert '"port": 2' in preview and "(changed)" not in preview, change
+
+    shop.run("promote shop")
+    assert "(changed)" not in shop.run("diff shop")
+    assert shop.tree(second) == {"db": {"port": 2, "password": "three"}}
+
+
+@pytest.mark.parametrize("password", ["one", "two"])
+def test_cf_24_with_a_key_each_preview_compares_secrets_by_their_values(stage, password):
+    shop = Shop(stage)
+    shop.run("set shop db.yaml", "port: 1\npassword: one")
+    # Without a key, the same password gets another ciphertext too.
+    shop.run("set shop db.yaml", f"port: 2\npassword: {password}", "--percent=20")
+    assert "would change its values" in shop.run("set shop db.password three", succeeds=False)
+
+    def check(*lines):
+        for line in lines:
+            assert "(changed)" in shop.run(line), line
+            assert ("(changed)" in shop.run(line, shop.key.flag)) == (password != "one"), line
+
+    check("promote shop --dry-run", "abort shop --dry-run", "diff shop")
+    shop.run("promote shop")
+    check("rollback shop --dry-run", "diff shop")
+
+
 def test_cf_27_a_value_beside_a_secret_changes_without_the_key(stage):
     shop = Shop(stage)
     shop.run("set shop _.yaml", f"db:\n  password: {MARK}-1\n  port: 1 # kept\n  host: a\n")

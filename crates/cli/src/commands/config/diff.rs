@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use folkmoot_client::recipes::config::{Config, ItemChange, Preview, Secrets};
+use folkmoot_client::recipes::config::{Config, ItemChange, Preview};
 use serde_json::json;
 use similar::{Algorithm, ChangeTag};
 
@@ -63,7 +63,7 @@ impl DiffArgs {
         let number = |text: &Option<String>| text.as_deref().map(str::parse).transpose();
         if let (Ok(old), Ok(new), None) = (number(&self.old), number(&self.new), &self.schema) {
             let store = context.store().await?;
-            let config = store.config(&self.namespace);
+            let config = self.key.apply(store.config(&self.namespace));
             let changes = config.diff(old, new, self.secrets.show_secrets).await?;
             if changes.is_empty() && !config.exists().await? {
                 note_missing(&store, "releases").await;
@@ -128,8 +128,8 @@ impl DiffArgs {
         }
         let stored = items.iter().find(|(known, _)| known == path).map(|(_, value)| &value[..]);
         let mut is_same = stored == Some(&local);
-        // The file may have a mask or the secret itself in place of a ciphertext.
-        if !is_same && stored.is_some_and(|stored| Secrets::is_encrypted(path, stored)) {
+        // The file may have a mask or the secret itself in place of a ciphertext, or an editor's final line break.
+        if !is_same && stored.is_some() {
             let publish = self.key.apply(store.config(&self.namespace)).publish().set_item(path, &local);
             is_same = publish.compare(false).await.is_ok_and(|preview| preview.items.is_empty());
         }

@@ -5,8 +5,10 @@ use bytes::Bytes;
 use super::publish::Publish;
 use crate::error::{ErrorKind, Result};
 use crate::kv::Get;
+use crate::recipes::config::formats::slots;
+use crate::recipes::config::formats::tree::Items;
 use crate::recipes::config::namespace::{Config, items_prefix};
-use crate::recipes::config::releases::history::{self, Snapshot};
+use crate::recipes::config::releases::history::Snapshot;
 use crate::recipes::config::releases::ledger::ReleaseKind;
 use crate::recipes::config::secrets::masking::{ItemChange, Secrets};
 
@@ -35,23 +37,30 @@ impl Publish {
 
     /// Like [`Publish::preview`], but returns all that would change.
     pub async fn review(&self, show_secrets: bool) -> Result<Preview> {
-        self.review_on(self.config.snapshot().await?, show_secrets).await
+        self.review_on(self.config.snapshot().await?, show_secrets, |_, _| {}).await
     }
 
-    /// Like [`Publish::review`], as if no rollout were running. So it compares with the items of all readers.
+    /// Like [`Publish::review`], as if no rollout were running. So it compares with the items of all readers. A
+    /// final line break is no difference, unless readers receive it.
     #[doc(hidden)]
     pub async fn compare(&self, show_secrets: bool) -> Result<Preview> {
         let mut snapshot = self.config.snapshot().await?;
         snapshot.head.rollout = None;
         snapshot.staged.clear();
-        self.review_on(snapshot, show_secrets).await
+        self.review_on(snapshot, show_secrets, keep_final_line_breaks).await
     }
 
-    async fn review_on(&self, snapshot: Snapshot, show_secrets: bool) -> Result<Preview> {
+    /// `align` gets the old and the new items, and removes the differences that don't count.
+    async fn review_on(
+        &self,
+        snapshot: Snapshot,
+        show_secrets: bool,
+        align: fn(&Items, &mut Items),
+    ) -> Result<Preview> {
         self.check_arguments()?;
         let revision = self.source_revision.unwrap_or(snapshot.revision);
         let publish = self.completed(&snapshot);
-        let Some((plan, _)) = publish.prepare(&snapshot).await? else {
+        let Some((mut plan, _)) = publish.prepare(&snapshot).await? else {
             return Ok(Preview { revision, ..Preview::default() });
         };
 
@@ -60,15 +69,32 @@ impl Publish {
             ReleaseKind::Abort => snapshot.items_with_staged(),
             _ => snapshot.items.clone(),
         };
+        align(&old, &mut plan.items);
+
         let secrets = if show_secrets { Secrets::default() } else { publish.secrets(&snapshot) };
         let [before, after] = [snapshot.schema.as_ref(), publish.schema_after(&snapshot)]
             .map(|schema| schema.map(|text: &Bytes| String::from_utf8_lossy(text).into_owned()));
         Ok(Preview {
-            items: history::item_changes(&old, &plan.items, &secrets),
+            items: self.config.changes_from(&self.config, &old, plan.items, &secrets).await?,
             schema: (before != after).then(|| ItemChange { path: SCHEMA_PATH.into(), before, after }),
             ends_rollout: plan.kind == ReleaseKind::Rollback && snapshot.head.rollout.is_some(),
             revision,
         })
+    }
+}
+
+/// Replaces each `new` item by the `old` one if they differ only in final line breaks that no reader receives.
+fn keep_final_line_breaks(old: &Items, new: &mut Items) {
+    fn trimmed(value: &[u8]) -> &[u8] {
+        let last = value.iter().rposition(|byte| !b"\r\n".contains(byte));
+        &value[..last.map_or(0, |last| last + 1)]
+    }
+
+    for (path, value) in new {
+        let Some(stored) = old.get(path).filter(|stored| **stored != *value) else { continue };
+        if trimmed(stored) == trimmed(value) && slots::means_the_same(path, stored, value) {
+            *value = stored.clone();
+        }
     }
 }
 

@@ -24,7 +24,7 @@ use crate::recipes::config::releases::ledger::{self, Head, Ledger, Record, Relea
 use crate::recipes::config::releases::states::{Findings, Track};
 use crate::recipes::config::rules::ReleaseState;
 use crate::recipes::config::secrets::cipher::{Keyring, Recipients, is_ciphertext};
-use crate::recipes::config::secrets::encryption::{self, Encryption};
+use crate::recipes::config::secrets::encryption::{self, ChosenCiphertexts, Encryption};
 use crate::recipes::config::secrets::keys::KeyOptions;
 use crate::recipes::config::secrets::masking::Secrets;
 use crate::recipes::config::secrets::misplaced::{self, Misplaced};
@@ -777,19 +777,21 @@ impl Publish {
         let mut plan = self.plan(snapshot).await?;
         self.check_new_names(snapshot, &plan)?;
         let mut secrets = None;
+        let chosen = ChosenCiphertexts::default();
 
         // An abort stores no value, and must work in any state.
         if plan.kind != ReleaseKind::Abort {
             let recipients = self.config.trusted_recipients(snapshot, self.new_recipients())?;
             let has_ciphertext = || plan.items.iter().any(|(path, value)| Secrets::is_encrypted(path, value));
             if !recipients.is_empty() || snapshot.recipients.is_some() || has_ciphertext() {
-                secrets = Some(Box::pin(self.check_and_encrypt(snapshot, &mut plan, recipients)).await?);
+                secrets =
+                    Some(Box::pin(self.check_and_encrypt(snapshot, &mut plan, recipients, &chosen)).await?);
             }
         }
 
         if let Some(items) = plan.staged.take() {
-            plan.staged =
-                Some(Box::pin(self.prepare_staged(snapshot, &plan, items, secrets.is_some())).await?);
+            let chosen = secrets.is_some().then_some(&chosen);
+            plan.staged = Some(Box::pin(self.prepare_staged(snapshot, &plan, items, chosen)).await?);
         }
 
         if !self.has_effect(snapshot, &plan)? {
@@ -812,21 +814,22 @@ impl Publish {
     }
 
     /// Checks the items for the readers of the running rollout, and returns them as they're stored. They differ from
-    /// the prepared ones of `main` only where the rollout has staged an item.
+    /// the prepared ones of `main` only where the rollout has staged an item. `chosen` has the ciphertexts of `main`,
+    /// if that has passed through the encryption.
     async fn prepare_staged(
         &self,
         snapshot: &Snapshot,
         main: &Plan,
         items: Items,
-        encrypts: bool,
+        chosen: Option<&ChosenCiphertexts>,
     ) -> Result<Items> {
         let staged = snapshot.staged.keys().map(|path| (path.clone(), items.get(path).cloned())).collect();
         let items = ledger::changed(main.items.clone(), &staged);
         let mut plan =
             Plan { kind: ReleaseKind::Promote, restored: None, items, rollout: None, staged: None };
-        if encrypts {
+        if let Some(chosen) = chosen {
             let recipients = self.config.trusted_recipients(snapshot, self.new_recipients())?;
-            self.check_and_encrypt(snapshot, &mut plan, recipients).await?;
+            self.check_and_encrypt(snapshot, &mut plan, recipients, chosen).await?;
         } else {
             self.check(snapshot, &plan).await?;
         }
@@ -895,6 +898,7 @@ impl Publish {
         snapshot: &Snapshot,
         plan: &mut Plan,
         recipients: Recipients,
+        chosen: &ChosenCiphertexts,
     ) -> Result<BTreeSet<String>> {
         let config = &self.config;
         if !recipients.is_empty() && Secrets::new(self.schema_after(snapshot), BTreeSet::new()).is_empty() {
@@ -924,6 +928,7 @@ impl Publish {
         let may_encrypt = !config.keys.is_ciphertext_only;
         let expected = recipients.clone();
         let binding = config.binding();
+        let chosen = chosen.clone();
         let encrypt = move |keyring: &Keyring| {
             let encryption = Encryption {
                 binding: &binding,
@@ -932,6 +937,7 @@ impl Publish {
                 keyring,
                 may_encrypt,
                 stored: &stored,
+                chosen: &chosen,
             };
             encryption.apply(items, &secrets)
         };

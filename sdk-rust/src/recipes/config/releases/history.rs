@@ -207,7 +207,7 @@ impl Snapshot {
 }
 
 /// Returns the items that differ, with their `secrets` hidden.
-pub(crate) fn item_changes(old: &Items, new: &Items, secrets: &Secrets) -> Vec<ItemChange> {
+fn item_changes(old: &Items, new: &Items, secrets: &Secrets) -> Vec<ItemChange> {
     let mut changes = Vec::new();
     for path in ledger::difference(old, new).into_keys() {
         let before = old.get(&path).map(Bytes::as_ref);
@@ -334,7 +334,8 @@ impl Config {
     }
 
     /// Returns the items that differ between two releases. By default, `after` is the newest release, and `before` the
-    /// items that it replaced.
+    /// items that it replaced. Two ciphertexts differ, unless the [key file](Config::age_key_file) decrypts both to the
+    /// same value.
     ///
     /// # Errors
     /// [`NotFound`](ErrorKind::NotFound) if a release is not kept.
@@ -362,7 +363,7 @@ impl Config {
         let old = self.values(&snapshot, old).await?;
         let new = self.values(&snapshot, new).await?;
         let secrets = if show_secrets { Secrets::default() } else { snapshot.secrets(None) };
-        Ok(item_changes(&old, &new, &secrets))
+        self.changes_from(self, &old, new, &secrets).await
     }
 
     /// Returns the items that differ from those of `base`, without the staged values of rollouts. A value that is a
@@ -395,11 +396,27 @@ impl Config {
             Secrets::new(old.schema.iter().chain(&new.schema), places.collect())
         };
 
-        let before = (base.binding(), old.items.clone());
-        let after = (self.binding(), new.items);
+        self.changes_from(base, &old.items, new.items, &secrets).await
+    }
+
+    /// Returns how the `new` items of this namespace differ from the `old` ones of `base`, for each diff and preview.
+    /// Ciphertexts are equal if the key file decrypts them to the same value.
+    pub(crate) async fn changes_from(
+        &self,
+        base: &Config,
+        old: &Items,
+        new: Items,
+        secrets: &Secrets,
+    ) -> Result<Vec<ItemChange>> {
+        if self.keys.key_file().is_none() || !encryption::has_ciphertext(&new) {
+            return Ok(item_changes(old, &new, secrets));
+        }
+
+        let before = (base.binding(), old.clone());
+        let after = (self.binding(), new);
         let align = move |keyring: &Keyring| Ok(promotion::with_equal_ciphertexts(before, after, keyring));
         let new_items = self.keys.with_keyring(&self.client, align).await?;
-        Ok(item_changes(&old.items, &new_items, &secrets))
+        Ok(item_changes(old, &new_items, secrets))
     }
 
     /// Like [`Self::snapshot`], but fails with `NotFound` if the namespace has neither releases nor items.

@@ -4,8 +4,10 @@
 //! and exactly those recipients. [`violations`] is the only test of it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 
 use super::cipher::{
     Binding, Ciphertext, Keyring, Recipients, UNBOUND, embeds_ciphertext, is_ciphertext, may_have_ciphertext,
@@ -81,6 +83,22 @@ pub(crate) fn violations(
     Ok(found)
 }
 
+/// The ciphertexts that one release has chosen for its secrets.
+///
+/// A release during a rollout encrypts two sets of items. A secret that is equal in both must get one ciphertext, or it
+/// would count as a value of the rollout.
+#[derive(Clone, Default)]
+pub(crate) struct ChosenCiphertexts(Arc<Mutex<BTreeMap<NamedSecret, String>>>);
+
+/// A secret in the clear, with its [identity](Leaf::identity).
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct NamedSecret {
+    on_profile: String,
+    pointer: String,
+    text: String,
+    is_literal: bool,
+}
+
 /// The encryption of one release.
 pub(crate) struct Encryption<'a> {
     pub binding: &'a Binding,
@@ -93,6 +111,7 @@ pub(crate) struct Encryption<'a> {
     pub may_encrypt: bool,
     /// The items that the release replaces.
     pub stored: &'a Items,
+    pub chosen: &'a ChosenCiphertexts,
 }
 
 impl Encryption<'_> {
@@ -112,7 +131,7 @@ impl Encryption<'_> {
             }
 
             let stored = ciphertexts(&path, self.stored.get(&path).map(Bytes::as_ref));
-            let convert = |leaf: &Leaf, value: &Scalar| self.convert(value, stored.get(&leaf.place));
+            let convert = |leaf: &Leaf, value: &Scalar| self.convert(leaf, value, stored.get(&leaf.place));
             let value = rewrite(&path, &items[&path], &leaves, convert).map_err(|why| refuse(&why, &path))?;
             items.insert(path, value);
         }
@@ -138,7 +157,7 @@ impl Encryption<'_> {
     }
 
     /// Returns the form in which a value is stored. `stored` is the ciphertext that it replaces.
-    fn convert(&self, value: &Scalar, stored: Option<&String>) -> Result<Scalar, String> {
+    fn convert(&self, leaf: &Leaf, value: &Scalar, stored: Option<&String>) -> Result<Scalar, String> {
         if !self.may_encrypt {
             return Err(
                 "secret is not encrypted to the recipients of the namespace, and the console cannot \
@@ -152,6 +171,23 @@ impl Encryption<'_> {
             return Ok(value);
         }
 
+        let secret = NamedSecret {
+            on_profile: leaf.on_profile.clone(),
+            pointer: leaf.place.pointer.clone(),
+            text: value.text.clone(),
+            is_literal: value.is_literal,
+        };
+        let mut chosen = self.chosen.0.lock();
+        if let Some(ciphertext) = chosen.get(&secret) {
+            return Ok(Scalar::text(ciphertext));
+        }
+        let ciphertext = self.encrypt(&value, stored)?;
+        chosen.insert(secret, ciphertext.clone());
+        Ok(Scalar::text(ciphertext))
+    }
+
+    /// Returns a ciphertext of `value`: the `stored` one if that is known to fit, or else a new one.
+    fn encrypt(&self, value: &Scalar, stored: Option<&String>) -> Result<String, String> {
         // Each encryption gives another ciphertext, so only a publisher with a key can find a value unchanged.
         if let Some(stored) = stored
             && self.keyring.has_file
@@ -159,11 +195,11 @@ impl Encryption<'_> {
             self.keyring.check()?;
             let fingerprint = Ciphertext::parse(stored).ok().map(|parsed| parsed.fingerprint.to_owned());
             let is_current = fingerprint == self.recipients.fingerprint_in(self.binding);
-            if is_current && self.keyring.decrypt(self.binding, stored).is_ok_and(|old| old == value) {
-                return Ok(Scalar::text(stored));
+            if is_current && self.keyring.decrypt(self.binding, stored).is_ok_and(|old| old == *value) {
+                return Ok(stored.clone());
             }
         }
-        self.recipients.encrypt(self.binding, &value).map(Scalar::text)
+        self.recipients.encrypt(self.binding, value)
     }
 
     /// Decrypts a ciphertext for other recipients, unless that would expose it without the publisher's request.
@@ -345,6 +381,7 @@ pub fn check_round_trip(
         keyring,
         may_encrypt: true,
         stored: &Items::new(),
+        chosen: &ChosenCiphertexts::default(),
     };
     let encrypted = encryption.apply(clear.clone(), &secrets)?;
     assert!(violations(binding, &encrypted, &secrets, recipients)?.is_empty(), "a secret is in the clear");

@@ -245,7 +245,8 @@ pub(crate) fn with_equal_ciphertexts(
         remaining -= leaves.len();
 
         leaves.retain(|leaf| {
-            let before = counterparts.get(&leaf.place).map(|text| keyring.decrypt(&old_binding, text));
+            let other = counterparts.get(&leaf.place).filter(|text| **text != leaf.text);
+            let before = other.map(|text| keyring.decrypt(&old_binding, text));
             before.is_some_and(|before| before.is_ok() && before == keyring.decrypt(&new_binding, &leaf.text))
         });
         // An item that can't be rewritten counts as changed.
