@@ -219,3 +219,23 @@ def test_a_link_has_an_environment_for_each_side_and_its_name_is_bound_to_both(s
     for other in ["test", ""]:
         error = stage.store.run(*link, f"--from-environment={other}", env=PROD, fails=True)
         assert "`folkmoot link delete --environment prod west`" in error
+
+
+def test_a_release_that_has_failed_in_its_environment_is_not_copied(stage):
+    def staging(*words, **options):
+        return stage.store.run("--environment=staging", "config", *words, **options)
+
+    copy = ["config", "copy", "shop", "--from-environment=staging"]
+    staging("set", "shop", "mode", "good")
+    reader = ["config", "exec", "shop", "--prefix=APP_", "--min-uptime=1s", "--"]
+    stage.start("app", *stage.client, *reader, "sh", "-c", "[ $APP_MODE = good ] && sleep 600", **{VARIABLE: "staging"})
+    until(lambda: "stable" in staging("history", "shop"))
+
+    staging("set", "shop", "mode", "bad", "--wait", fails=True)
+    until(lambda: "failed" in staging("history", "shop"))
+    assert "has failed" in stage.store.run(*copy, env=PROD, fails=True)
+    assert "has no keys" in stage.store.run("problems", env=PROD, fails=True)
+
+    staging("rollback", "shop")
+    stage.store.run(*copy, env=PROD)
+    assert stage.store.run("config", "get", "shop", "mode", env=PROD).split() == ["good"]

@@ -155,7 +155,7 @@ async fn print_jobs(context: &Context, store: &Client, prefix: &str) -> Result<(
         }
     }
     if jobs.is_empty() {
-        note_with_environment("no job found; for the jobs of a client with a namespace, pass --key-prefix");
+        note_with_environment("no job found; check --environment, and --key-prefix for a client with one");
     }
 
     let row = |(name, job): &(String, JobStatus)| {

@@ -176,6 +176,11 @@ impl ProblemArgs {
                     Ok(problems)
                 });
                 let problems = with_cluster(&store, deadline, query_members, applications).await?;
+                if problems.is_empty() && is_empty_environment(&store, deadline).await {
+                    return Err(Failure::new(
+                        "the environment has no keys, check its name with `folkmoot environment list`",
+                    ));
+                }
 
                 let limit = if is_limited { ", among the applications that this user may read" } else { "" };
                 let extent = format!("{}{limit}", in_environment(&store));
@@ -200,6 +205,13 @@ impl ProblemArgs {
             ProblemCommand::Threshold(args) => args.run(context, &own_keys).await,
         }
     }
+}
+
+/// Returns whether `store` works in an environment that is known to be empty, as one with a mistyped name is.
+async fn is_empty_environment(store: &Client, deadline: Instant) -> bool {
+    let first_key = store.get(folkmoot_client::Get::prefix("").keys_only().limit(1));
+    store.environment().is_some()
+        && matches!(tokio::time::timeout_at(deadline, first_key).await, Ok(Ok(found)) if found.kvs.is_empty())
 }
 
 /// Returns the problems that the user may see, also the dismissed ones. Ends at `deadline`.

@@ -241,9 +241,7 @@ async fn print_queues(context: &Context, store: &Client, prefix: &str) -> Result
     }
 
     if rows.is_empty() {
-        note_with_environment(
-            "no queue found; for the queues of a client with a namespace, pass --key-prefix",
-        );
+        note_with_environment("no queue found; check --environment, and --key-prefix for a client with one");
     }
 
     let titles = ["NAME", "MESSAGES", "HELD", "RETRYING", "DEAD"];

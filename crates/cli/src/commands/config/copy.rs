@@ -1,12 +1,14 @@
 //! `config copy`.
 
 use clap::Args;
-use folkmoot_client::recipes::config::{CopiedSecrets, CopyOptions, CopyPlan};
+use folkmoot_client::recipes::config::{
+    Config, CopiedSecrets, CopyOptions, CopyPlan, Release, ReleaseKind, ReleaseState,
+};
 
 use super::other_side;
 use super::publish::ChangeArgs;
 use crate::context::Context;
-use crate::failure::Result;
+use crate::failure::{Failure, Result};
 use crate::output::{log_warnings, note};
 
 /// Copy a namespace from another environment, or under another name, in one release
@@ -29,7 +31,7 @@ pub(super) struct CopyArgs {
     /// Environment of the source; '' for none [default: that of the destination]
     #[arg(long, value_name = "NAME")]
     from_environment: Option<String>,
-    /// Also copy the encrypted secrets that the destination lacks; needs the source's key
+    /// Also copy the encrypted secrets that the destination lacks; needs the source's key, and recipients
     #[arg(long)]
     with_secrets: bool,
     #[command(flatten)]
@@ -44,12 +46,27 @@ impl CopyArgs {
         let config = change.release.config(&store, destination.as_ref().unwrap_or(&source));
         let source = change.release.config(&other_side(&store, from_environment.as_deref())?, &source);
 
+        refuse_failed(&source).await?;
         let options =
             CopyOptions { with_secrets, recipients: change.recipients.clone(), reviewed: change.preview.rev };
         let CopyPlan { publish, revision, secrets } = config.copy_from(&source, options).await?;
         // The notes come first, because they explain why a schema misses a value.
         note_secrets(&secrets);
         change.run(context, &config, publish, Some(revision)).await
+    }
+}
+
+/// Fails if the source's readers have rejected its values. They keep running earlier ones, so the source looks healthy.
+async fn refuse_failed(source: &Config) -> Result<()> {
+    let releases = source.history().await?;
+    match releases.iter().find(|release| release.kind != ReleaseKind::Rollout) {
+        Some(Release { state: ReleaseState::Failed, number, rejected_by, reason, .. }) => {
+            Err(Failure::new(format!(
+                "the source's newest release has failed, fix it or roll it back there first; release={number} \
+             reader={rejected_by:?} reason={reason:?}"
+            )))
+        }
+        _ => Ok(()),
     }
 }
 
