@@ -36,7 +36,7 @@ def add(root, service, environment, *flags):
 
 @pytest.mark.parametrize(
     ("store", "program", "environment"),
-    [("folkmoot", "added.py", "prod"), ("folkmoot", "added.mjs", ""), ("etcd", "added.mjs", "prod")],
+    [("folkmoot", "added.py", "prod"), ("folkmoot", "added.test.mjs", ""), ("etcd", "added.test.mjs", "prod")],
 )
 def test_a_lifecycle_needs_no_further_grant(site, root, program, environment):
     def look(*words):
