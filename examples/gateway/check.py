@@ -163,9 +163,7 @@ def play_haproxy(stage: Stage) -> None:
 
     def start() -> tuple[Program, str]:
         port = free_port()
-        register = (
-            f"registry register greeter {host}:{port} --check-http / --drain 10s --"
-        )
+        register = f"registry register greeter {host}:{port} --check-http / --drain 10s --"
         server = f"exec {sys.executable} -m http.server -b {host} -d {stage.folder} {port} 2>/dev/null"
         backend = stage.start(f"web-{port}", [*folkmoot, *register.split(), "sh", "-c", server])
         backend.expect("health=UP")
