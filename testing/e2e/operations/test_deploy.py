@@ -314,7 +314,8 @@ def check_the_links(cluster):
 
     role = objects["Role", "-from-kubernetes.default"]
     assert role["metadata"]["namespace"] == "kube-public"
-    assert [(rule["resources"], rule["verbs"]) for rule in role["rules"]] == [(["endpointslices"], ["list", "watch"])]
+    rules = [(rule["resources"], rule["verbs"]) for rule in role["rules"]]
+    assert rules == [([resource], ["list", "watch"]) for resource in ("services", "endpointslices")]
 
 
 def accepted(cluster, *flags):
