@@ -228,14 +228,20 @@ def test_a_release_that_has_failed_in_its_environment_is_not_copied(stage):
     copy = ["config", "copy", "shop", "--from-environment=staging"]
     staging("set", "shop", "mode", "good")
     reader = ["config", "exec", "shop", "--prefix=APP_", "--min-uptime=1s", "--"]
-    stage.start("app", *stage.client, *reader, "sh", "-c", "[ $APP_MODE = good ] && sleep 600", **{VARIABLE: "staging"})
+    program = ["sh", "-c", "[ $APP_MODE = good ] && sleep 600"]
+    app = stage.start("app", *stage.client, *reader, *program, **{VARIABLE: "staging"})
     until(lambda: "stable" in staging("history", "shop"))
 
     staging("set", "shop", "mode", "bad", "--wait", fails=True)
     until(lambda: "failed" in staging("history", "shop"))
     assert "has failed" in stage.store.run(*copy, env=PROD, fails=True)
+
+    app.terminate()
+    app.wait()
+    staging("set", "shop", "unrelated", "1")
+    assert 'environment="staging" release=2' in stage.store.run(*copy, env=PROD, fails=True)
     assert "has no keys" in stage.store.run("problems", env=PROD, fails=True)
 
-    staging("rollback", "shop")
+    staging("rollback", "shop", "--release=1")
     stage.store.run(*copy, env=PROD)
     assert stage.store.run("config", "get", "shop", "mode", env=PROD).split() == ["good"]

@@ -44,9 +44,10 @@ impl CopyArgs {
         let Self { source, destination, from_environment, with_secrets, change } = self;
         let store = context.store().await?;
         let config = change.release.config(&store, destination.as_ref().unwrap_or(&source));
-        let source = change.release.config(&other_side(&store, from_environment.as_deref())?, &source);
+        let source_store = other_side(&store, from_environment.as_deref())?;
+        let source = change.release.config(&source_store, &source);
 
-        refuse_failed(&source).await?;
+        refuse_failed(&source, source_store.environment().unwrap_or_default()).await?;
         let options =
             CopyOptions { with_secrets, recipients: change.recipients.clone(), reviewed: change.preview.rev };
         let CopyPlan { publish, revision, secrets } = config.copy_from(&source, options).await?;
@@ -56,18 +57,23 @@ impl CopyArgs {
     }
 }
 
-/// Fails if the source's readers have rejected its values. They keep running earlier ones, so the source looks healthy.
-async fn refuse_failed(source: &Config) -> Result<()> {
+/// Fails if the source may have values that its readers have rejected. They keep running earlier ones, so the source
+/// looks healthy.
+async fn refuse_failed(source: &Config, environment: &str) -> Result<()> {
     let releases = source.history().await?;
-    match releases.iter().find(|release| release.kind != ReleaseKind::Rollout) {
-        Some(Release { state: ReleaseState::Failed, number, rejected_by, reason, .. }) => {
-            Err(Failure::new(format!(
-                "the source's newest release has failed, fix it or roll it back there first; release={number} \
-             reader={rejected_by:?} reason={reason:?}"
-            )))
-        }
-        _ => Ok(()),
-    }
+    // A later release keeps the values of a failed one, until a rollback removes them or the readers accept them.
+    let is_unproven = |release: &&Release| {
+        release.state == ReleaseState::Failed
+            || (release.state != ReleaseState::Stable && release.kind != ReleaseKind::Rollback)
+    };
+    let for_everyone = releases.iter().filter(|release| release.kind != ReleaseKind::Rollout);
+    let failed = for_everyone.take_while(is_unproven).find(|release| release.state == ReleaseState::Failed);
+
+    let Some(Release { number, rejected_by, reason, .. }) = failed else { return Ok(()) };
+    Err(Failure::new(format!(
+        "a release of the source has failed, roll it back there or wait until a later one is stable; \
+         environment={environment:?} release={number} reader={rejected_by:?} reason={reason:?}"
+    )))
 }
 
 fn note_secrets(CopiedSecrets { kept, left_out, added }: &CopiedSecrets) {
