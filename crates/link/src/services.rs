@@ -306,7 +306,8 @@ mod tests {
             let wanted = BTreeSet::from(["api".to_owned(), "db".to_owned()]);
             let mut table = Table::new(&wanted);
             let mut followed = Originals::new();
-            let (mut services, mut slices) = (BTreeSet::new(), BTreeMap::new());
+            let mut services = BTreeSet::new();
+            let mut slices = BTreeMap::new();
 
             for (number, choice, is_deleted) in events {
                 let name = names[choice];

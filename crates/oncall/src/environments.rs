@@ -96,7 +96,8 @@ impl Environments {
 
     async fn add_stored(&mut self, store: &Client, keys: Keys) -> Result<()> {
         let (start, end) = keys.bounds();
-        let (mut start, end) = (start.to_vec(), end.to_vec());
+        let mut start = start.to_vec();
+        let end = end.to_vec();
         while start < end && !self.is_partial {
             let page =
                 store.get(Get::new(Keys::range(start..end.clone())).keys_only().limit(PAGE_KEYS)).await?;
@@ -110,10 +111,12 @@ impl Environments {
 
     async fn with_deletions(store: &Client, keys: &Keys) -> Result<Self> {
         let (start, end) = keys.bounds();
-        let (mut start, end) = (start.to_vec(), end.to_vec());
+        let mut start = start.to_vec();
+        let end = end.to_vec();
         let mut found = Self::default();
         while start < end && !found.is_partial {
-            let (from_revision, newest_per_folder) = (1, true);
+            let from_revision = 1;
+            let newest_per_folder = true;
             let rest = Keys::range(start..end.clone());
             let page = store.deletions(&rest, from_revision, newest_per_folder, None).await?;
             page.deletions.iter().for_each(|deletion| found.add(&deletion.key));

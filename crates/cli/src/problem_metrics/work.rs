@@ -33,7 +33,9 @@ impl WorkMeters {
         let mut series = BTreeMap::new();
 
         for scan in scan.scans_mut() {
-            let (queues, totals, lags) = (scan.queue_depths(), scan.skipped_ticks(), scan.link_lags());
+            let queues = scan.queue_depths();
+            let totals = scan.skipped_ticks();
+            let lags = scan.link_lags();
             let name = scan.environment().to_owned();
             if !name.is_empty() && queues.is_empty() && totals.is_empty() && lags.is_empty() {
                 continue;

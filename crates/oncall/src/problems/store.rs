@@ -145,7 +145,8 @@ impl StoreScan {
 
     async fn run_round(&mut self, deadline: Instant) -> Result<Vec<Problem>> {
         let Self { plan, coverage, own, others } = self;
-        let (plan, coverage) = (&*plan, *coverage);
+        let plan = &*plan;
+        let coverage = *coverage;
         if own.is_none() && coverage != Coverage::Environments {
             *own = Some(plan.scan(&plan.store, &plan.scope));
         }

@@ -58,8 +58,10 @@ impl Config {
         let places = theirs.secret_places().chain(ours.secret_places()).collect();
         let secrets = Secrets::new(theirs.schema.iter().chain(&ours.schema), places);
 
-        let (from, to) = (source.binding(), self.binding());
-        let (source_items, stored) = (theirs.items, ours.items);
+        let from = source.binding();
+        let to = self.binding();
+        let source_items = theirs.items;
+        let stored = ours.items;
         let with_secrets = options.with_secrets;
         let copy = move |keyring: &Keyring| {
             let reencrypt = |ciphertext: &str| recipients.encrypt(&to, &keyring.decrypt(&from, ciphertext)?);
