@@ -1,0 +1,57 @@
+"""Formats the results as one Markdown table."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from cases import Case, Times
+
+HEADINGS = ("feature", "interface", "size", "Folkmoot", "peer", "peer's time", "ratio")
+ALIGNMENTS = ("---", "---", "--:", "--:", "---", "--:", "--:")
+NOTHING = "–"
+LEGEND = "A ratio is Folkmoot's time over the peer's, in one run. Losses are in bold."
+
+
+@dataclass(frozen=True)
+class Row:
+    """A case at one size. It has no times if it has failed."""
+
+    case: Case
+    size: int
+    times: Times | None
+
+
+def duration(seconds: float) -> str:
+    for unit, length in ("s", 1), ("ms", 1e-3), ("µs", 1e-6):
+        if seconds >= length:
+            return f"{figure(seconds / length)} {unit}"
+    return f"{figure(seconds * 1e9)} ns"
+
+
+def figure(number: float) -> str:
+    return f"{number:,.0f}" if number >= 10 else f"{number:.2g}"
+
+
+def line(row: Row) -> str:
+    ours = duration(row.times.ours) if row.times else "**failed**"
+    theirs = NOTHING
+    ratio = NOTHING
+    if row.times and row.times.peer is not None:
+        theirs = duration(row.times.peer)
+        ratio = figure(row.times.ours / row.times.peer)
+        if row.times.ours > row.times.peer:
+            ratio = f"**{ratio}**"
+
+    case = row.case
+    return joined(
+        [case.feature, case.interface, f"{row.size:,} {case.unit}", ours, case.peer or NOTHING, theirs, ratio]
+    )
+
+
+def joined(cells: Sequence[str]) -> str:
+    return f"| {' | '.join(cells)} |"
+
+
+def table(rows: Sequence[Row]) -> str:
+    return "\n".join([joined(HEADINGS), joined(ALIGNMENTS), *map(line, rows), "", LEGEND, ""])
