@@ -264,12 +264,26 @@ impl Picker {
 
     /// Picks an instance, and counts the call as started. The key is used only by [`Policy::RingHash`].
     pub fn pick(&mut self, now: BootInstant, key: &[u8], rng: &mut impl Rng) -> Option<Instance> {
+        self.pick_untried(now, key, &[], rng)
+    }
+
+    /// Like [`Picker::pick`], but leaves out the addresses in `tried`.
+    pub fn pick_untried(
+        &mut self,
+        now: BootInstant,
+        key: &[u8],
+        tried: &[String],
+        rng: &mut impl Rng,
+    ) -> Option<Instance> {
         let mut usable = self.not_ejected(self.by_health(), now);
         if usable.is_empty() {
             usable = self.not_ejected(self.with_health(&[Health::Degraded]), now);
         }
         if usable.is_empty() {
             usable = self.by_health();
+        }
+        if !tried.is_empty() {
+            usable.retain(|index| !tried.contains(&self.hosts[*index].instance.addr()));
         }
         let candidates = self.by_zone(usable, rng);
 
@@ -326,6 +340,16 @@ impl Picker {
                 let score = |index: &usize| score(key, &self.hosts[*index].instance);
                 score(a).total_cmp(&score(b))
             }),
+        }
+    }
+
+    /// Ends a call that says nothing about the instance, such as one that the caller has cancelled.
+    pub fn discard(&mut self, instance: &Instance) {
+        let is_same_instance = |host: &&mut InstanceStats| {
+            host.instance.id == instance.id && host.instance.incarnation == instance.incarnation
+        };
+        if let Some(host) = self.hosts.iter_mut().find(is_same_instance) {
+            host.inflight = host.inflight.saturating_sub(1);
         }
     }
 

@@ -19,6 +19,7 @@
 //! write the same value format.
 
 mod address;
+mod advertise;
 mod balance;
 mod drain_note;
 mod earlier_leases;
@@ -28,6 +29,9 @@ mod filter;
 mod group;
 pub(super) mod health;
 mod host_maintenance;
+mod host_rule;
+#[doc(hidden)]
+pub mod http_call;
 mod instance;
 mod layout;
 mod limits;
@@ -44,6 +48,7 @@ mod service_view;
 pub mod spellings;
 mod subscribe;
 mod summary;
+mod variables;
 mod worker;
 
 pub use balance::{Outcome, Policy};
@@ -71,6 +76,8 @@ pub use service_view::ServiceView;
 pub use subscribe::{Balancer, Pick, ServiceEvent, Subscription};
 #[doc(hidden)]
 pub use summary::{HealthCounts, ServiceSummary};
+#[doc(hidden)]
+pub use variables::LifecycleVariables;
 #[doc(hidden)]
 pub use worker::Worker;
 

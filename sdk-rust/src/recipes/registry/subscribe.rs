@@ -312,6 +312,18 @@ impl Balancer {
         }
     }
 
+    /// Picks an instance for a retry, at none of the addresses in `tried`.
+    pub(super) fn pick_untried(&self, key: &[u8], tried: &[String]) -> Option<Pick> {
+        if self.shared.is_forked() {
+            return None;
+        }
+
+        let now = BootInstant::now();
+        let instance = self.shared.engine.lock().pick_untried(now, key, tried, &mut rand::rng())?;
+        self.shared.picks.count(true);
+        Some(Pick { shared: self.shared.clone(), instance, begun: now, done: false })
+    }
+
     /// Returns the last known instances, or an empty list in a forked child.
     pub fn instances(&self) -> Vec<Instance> {
         if self.shared.is_forked() { Vec::new() } else { self.shared.engine.lock().instances() }
@@ -348,6 +360,19 @@ impl Pick {
     /// Reports the result and the latency of the call.
     pub fn done_with(mut self, outcome: Outcome, latency: Duration) {
         self.finish(outcome, latency);
+    }
+
+    /// Ends the call without a result.
+    pub(super) fn discard(mut self) {
+        self.done = true;
+        if !self.shared.is_forked() {
+            self.shared.engine.lock().discard(&self.instance);
+        }
+    }
+
+    /// Returns the time since the instance was picked.
+    pub(super) fn elapsed(&self) -> Duration {
+        BootInstant::now().since(self.begun)
     }
 
     /// Reports the call to the balancer, only once: `Drop` also calls this after [`Pick::done_with`].
