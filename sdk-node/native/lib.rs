@@ -20,6 +20,7 @@ mod client;
 mod config;
 mod declarations;
 mod kv;
+mod lifecycle;
 mod log;
 mod metrics;
 mod puts;
@@ -31,6 +32,7 @@ mod stream;
 mod trace;
 
 pub use call::{cancel_drop, cancel_fire, cancel_new};
+pub use lifecycle::{advertised_host, lifecycle_variables};
 pub use log::on_log;
 pub use metrics::metrics_snapshot;
 pub use trace::set_trace_parent;

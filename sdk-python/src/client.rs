@@ -68,6 +68,7 @@ pub(crate) struct Client(bridge::Client);
 calls! { Client {
     verify();
     finish_cleanups();
+    advertised_host(listening: Vec<String>, port: Option<u16>);
     compact(revision: i64, physical: bool);
     lock_as(
         name: String,

@@ -17,6 +17,7 @@ mod config;
 mod convert;
 mod error;
 mod exit;
+mod lifecycle;
 mod macros;
 mod metrics;
 mod os;
@@ -41,13 +42,15 @@ mod _native {
     #[pymodule_export]
     use crate::exit::{after_fork, at_exit};
     #[pymodule_export]
+    use crate::lifecycle::lifecycle_variables;
+    #[pymodule_export]
     use crate::metrics::metrics_snapshot;
     #[pymodule_export]
     use crate::pending::Pending;
     #[pymodule_export]
     use crate::recipes::{Claims, Declarations, Election, Held, Mutex, Session, Stm, View};
     #[pymodule_export]
-    use crate::registry::{Balancer, Pick, Probe, Registration, Registry};
+    use crate::registry::{Balancer, HttpCall, Pick, Probe, Registration, Registry, http_connect_timeout};
     #[pymodule_export]
     use crate::stream::Stream;
     #[pymodule_export]

@@ -149,6 +149,12 @@ impl Client {
         self.state.load().connections.options.instance_id.is_chosen
     }
 
+    /// Returns whether `FOLKMOOT_PASSIVE` is set, so that the client registers nothing and takes no part in releases.
+    #[doc(hidden)]
+    pub fn is_passive(&self) -> bool {
+        self.state.load().connections.options.is_passive
+    }
+
     /// Returns this process as recipes store it: `<instance>:<pid>`.
     #[doc(hidden)]
     pub fn process(&self) -> String {
@@ -476,6 +482,13 @@ impl ClientBuilder {
         self
     }
 
+    /// Has the effect of `FOLKMOOT_PASSIVE`, for tests that share a process.
+    #[doc(hidden)]
+    pub fn passive(mut self) -> Self {
+        self.options.is_passive = true;
+        self
+    }
+
     /// Sets the author of releases, for a client that acts on behalf of another user.
     #[doc(hidden)]
     pub fn author(mut self, author: String) -> Self {
@@ -531,6 +544,7 @@ impl ClientBuilder {
             options.view_bytes_max = bytes;
         }
         options.keep_expired = environment::keep_expired()?;
+        options.is_passive |= environment::passive(environment::lossy_variable)?;
 
         let endpoints = endpoints_or(endpoints, || std::env::var(ENDPOINTS_VARIABLE).ok())?;
         options.endpoints = parse_endpoints(&endpoints, options.tls.is_some())?;

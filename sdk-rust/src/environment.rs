@@ -14,9 +14,15 @@ pub(crate) fn variable(name: &str) -> Option<String> {
     std::env::var(format!("FOLKMOOT_{name}")).ok().filter(|text| !text.is_empty())
 }
 
+/// Like [`variable`], but replaces bytes that aren't UTF-8, so that they make a value invalid, and not unset.
+pub(crate) fn lossy_variable(name: &str) -> Option<String> {
+    let value = std::env::var_os(format!("FOLKMOOT_{name}")).filter(|value| !value.is_empty())?;
+    Some(value.to_string_lossy().into_owned())
+}
+
 /// Returns `FOLKMOOT_ENVIRONMENT`, or the empty name if it is unset. Bytes that aren't UTF-8 make it invalid, and not unset.
 pub(crate) fn name() -> Result<String> {
-    let name = std::env::var_os("FOLKMOOT_ENVIRONMENT").unwrap_or_default().to_string_lossy().into_owned();
+    let name = lossy_variable("ENVIRONMENT").unwrap_or_default();
     match crate::environments::prefix_of(&name) {
         Ok(_) => Ok(name),
         Err(error) => Err(Error::invalid(format!("FOLKMOOT_ENVIRONMENT: {}", error.message()))),
@@ -73,6 +79,17 @@ pub(crate) fn bind_leases() -> Result<Option<BindLeases>> {
         Some(other) => Err(Error::invalid(format!(
             "invalid FOLKMOOT_BIND_LEASES, expected none, registrations or all value={other:?}"
         ))),
+    }
+}
+
+/// Parses `FOLKMOOT_PASSIVE`, with the spellings of Go's `ParseBool`.
+pub(crate) fn passive(variable: impl Fn(&str) -> Option<String>) -> Result<bool> {
+    match variable("PASSIVE").as_deref() {
+        None | Some("0" | "f" | "F" | "false" | "False" | "FALSE") => Ok(false),
+        Some("1" | "t" | "T" | "true" | "True" | "TRUE") => Ok(true),
+        Some(other) => {
+            Err(Error::invalid(format!("invalid FOLKMOOT_PASSIVE, expected 1 or 0 value={other:?}")))
+        }
     }
 }
 

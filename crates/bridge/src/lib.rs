@@ -7,7 +7,7 @@
 //! # Types
 //!
 //! **Handles**: [`Client`], [`Session`], [`Mutex`], [`Election`], [`Held`], [`Claims`], [`View`], [`Stm`], [`Registry`],
-//! [`Registration`], [`Balancer`], [`Pick`], [`Config`], [`ConfigReader`], [`Declarations`], [`Auth`]. They are
+//! [`Registration`], [`Balancer`], [`Pick`], [`HttpCall`], [`Config`], [`ConfigReader`], [`Declarations`], [`Auth`]. They are
 //! `Clone + Send + Sync`, and clones refer to the same object.
 //! Every method takes `&self`, so a binding clones the handle into a future:
 //! `let client = self.0.clone(); async move { client.put(put).await }`. In a forked child, a [`Client`] opens new
@@ -70,7 +70,9 @@ mod error;
 mod ffi_guard;
 mod health;
 mod held;
+mod http_call;
 mod kv;
+mod lifecycle;
 mod log;
 mod mutex;
 mod recipes;
@@ -100,8 +102,8 @@ pub use folkmoot_client::recipes::config::{
 };
 pub use folkmoot_client::recipes::mutex::MutexOptions;
 pub use folkmoot_client::recipes::registry::{
-    Filter, Health, HealthReport, Instance, OnConflict, Policy, RegisterOptions, RegistrationEvent,
-    ServiceEvent,
+    Filter, Health, HealthReport, Instance, LifecycleVariables, OnConflict, Policy, RegisterOptions,
+    RegistrationEvent, ServiceEvent,
 };
 pub use folkmoot_client::session::SessionOptions;
 pub use folkmoot_client::watch::WatchOptions;
@@ -116,6 +118,8 @@ pub use folkmoot_client::{
 pub use folkmoot_client::{TraceParent, start_with_parent, with_parent};
 pub use health::{EventLoop, HealthCheck, Probe};
 pub use held::Held;
+pub use lifecycle::lifecycle_variables;
+pub use http_call::{HTTP_CONNECT_TIMEOUT, HttpBody, HttpCall, HttpRequest, HttpTarget};
 pub use log::{Log, LogLevel, LogRecord, log_to};
 pub use mutex::Mutex;
 pub use recipes::{Claims, Stm, View};

@@ -58,6 +58,8 @@ pub(crate) struct Options {
     pub view_bytes_max: usize,
     /// How long the expired instances of an empty service stay in use.
     pub keep_expired: Duration,
+    /// Whether the client registers nothing, and takes no part in releases.
+    pub is_passive: bool,
     /// A caller-supplied runtime to use instead of this crate's own.
     pub runtime: Option<tokio::runtime::Handle>,
     /// Replaces the connections to the one endpoint.
@@ -85,6 +87,7 @@ impl Default for Options {
             runtime: None,
             view_bytes_max: VIEW_BYTES_DEFAULT,
             keep_expired: KEEP_EXPIRED_MAX,
+            is_passive: false,
             sockets: None,
             author: None,
             instance_id: InstanceId::default(),
