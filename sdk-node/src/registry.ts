@@ -409,6 +409,10 @@ export class Balancer {
     const by = check.maybe(key, (key) => check.bytes('key', key))
     return new Pick(atOnce(() => this.#native.pick(by)))
   }
+  /** @internal Starts a request of `serviceFetch`. Errors are those of the native layer. */
+  httpCall(...request: Parameters<native.Balancer['httpCall']>): native.HttpCall {
+    return this.#native.httpCall(...request)
+  }
   /** The last known instances. */
   instances(): Instance[] {
     return atOnce(() => this.#native.instances()) as Instance[]
