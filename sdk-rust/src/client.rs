@@ -1,7 +1,7 @@
 //! The client handle and its builder.
 
-use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -15,6 +15,7 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::identity::Process;
 use crate::isolation::Isolation;
 use crate::lease_keeper::Keeper;
+use crate::lease_keeper::file::LeaseFile;
 use crate::lease_keeper::spares::Spares;
 use crate::namespace::Namespace;
 use crate::transport::endpoint::{ConfiguredEndpoint, check_no_credentials};
@@ -40,6 +41,8 @@ pub(crate) struct ProcessState {
     pub hub: Arc<Hub>,
     /// Records in the catalog of recipes that this client need not write again.
     pub catalogued: Mutex<BTreeSet<Bytes>>,
+    /// The file of each job or election that a lifecycle has declared, by its name with the key prefix.
+    pub lease_files: Mutex<BTreeMap<Bytes, Weak<LeaseFile>>>,
     pub clock_check: Mutex<Option<ClockCheck>>,
     /// See [`Client::witness_time`].
     pub witnessed_ms: Mutex<i64>,
@@ -55,6 +58,7 @@ impl ProcessState {
             hub: Hub::new(connections.clone()),
             connections,
             catalogued: Mutex::default(),
+            lease_files: Mutex::default(),
             clock_check: Mutex::default(),
             witnessed_ms: Mutex::default(),
             isolation: Isolation::default(),

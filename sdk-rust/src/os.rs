@@ -1,5 +1,9 @@
 //! System interfaces that only Linux has, and their fallbacks for other systems such as macOS and Windows.
 
+use std::fs::File;
+use std::io;
+use std::path::Path;
+
 #[cfg(unix)]
 use rustix::time::ClockId;
 
@@ -63,6 +67,49 @@ pub(crate) fn has_exited(pid: u32) -> bool {
 #[cfg(not(unix))]
 pub(crate) fn has_exited(_pid: u32) -> bool {
     false
+}
+
+/// Returns a folder in memory that the containers of a pod share, and a word that two processes share only if they have
+/// the same user and see each other's file locks there.
+#[cfg(target_os = "linux")]
+pub(crate) fn shared_memory() -> io::Result<(&'static Path, String)> {
+    use std::os::unix::fs::MetadataExt as _;
+
+    let folder = Path::new("/dev/shm");
+    // A virtual machine or a sandbox can mount the host's folder, and keep the locks to itself.
+    let boot_id = std::fs::read_to_string("/proc/sys/kernel/random/boot_id")?;
+    let device = std::fs::metadata(folder)?.dev();
+    let user = rustix::process::geteuid().as_raw();
+    Ok((folder, format!("{} {device} {user}", boot_id.trim())))
+}
+
+#[cfg(not(target_os = "linux"))]
+pub(crate) fn shared_memory() -> io::Result<(&'static Path, String)> {
+    Err(io::ErrorKind::Unsupported.into())
+}
+
+/// Creates a new file that only this user can open.
+pub(crate) fn create_private(path: &Path) -> io::Result<File> {
+    let mut options = File::options();
+    #[cfg(unix)]
+    std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
+    options.write(true).create_new(true).open(path)
+}
+
+/// Opens a regular file of this user for reading, in a folder where anyone can put a link or a pipe.
+#[cfg(unix)]
+pub(crate) fn open_own(path: &Path) -> Option<File> {
+    use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
+
+    let file =
+        File::options().read(true).custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK).open(path).ok()?;
+    let metadata = file.metadata().ok()?;
+    (metadata.is_file() && metadata.uid() == rustix::process::geteuid().as_raw()).then_some(file)
+}
+
+#[cfg(not(unix))]
+pub(crate) fn open_own(_path: &Path) -> Option<File> {
+    None
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@
 
 pub(crate) mod abandoned;
 pub(crate) mod calls;
+pub(crate) mod file;
 pub(crate) mod spares;
 
 use std::collections::{HashMap, HashSet, VecDeque};

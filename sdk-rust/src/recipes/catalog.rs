@@ -15,7 +15,7 @@ use crate::auth::{Access, Permission};
 use crate::client::Client;
 use crate::error::{Error, ErrorKind, Result};
 use crate::identity::Process;
-use crate::kv::{Compare, Delete, Is, Keys, Put, Txn, TxnResponse};
+use crate::kv::{Compare, Delete, Get, Is, Keys, Put, Txn, TxnResponse};
 use crate::outage::{is_explained, is_outage};
 use crate::scan;
 use crate::selection::SmallValues;
@@ -26,6 +26,8 @@ use crate::session::Session;
 pub const CATALOG_PREFIX: &str = ".folkmoot/recipes/";
 /// Begins the record of a leader whose event loop is blocked.
 const STALL_PREFIX: &str = "stalled ";
+/// The failure of a leader whose lease a neighbour revokes.
+const PROCESS_DIED: &str = "its process has died";
 /// Most records that a client remembers. If there are more, it forgets all.
 const REMEMBERED_MAX: usize = 1024;
 /// A record has at most a short reason and a process, but a later version may give it more.
@@ -223,6 +225,33 @@ pub(super) async fn record_failure(leader: &Waiter, reason: &str) {
     // Boxed, because each leader would otherwise pay for the size of this future.
     if let Err(error) = Box::pin(put_election(leader, reason)).await {
         tracing::debug!(%error, name = %leader.name, "failure of the leader was not recorded");
+    }
+}
+
+/// Leaves a failure in the record of the election `name` if its dead leader had `lease`, so that the revocation does not
+/// look like a resignation. Fails only during an outage.
+pub(super) async fn record_death(client: &Client, name: &str, lease: i64) -> Result<()> {
+    let key = RecipeKind::Election.key(name);
+    let recorded = async {
+        let response = client.get(Get::new(key.as_str())).await?;
+        let Some(kv) = response.first().filter(|kv| kv.lease == lease) else { return Ok(()) };
+        let ElectionRecord { process, failure: None, .. } = ElectionRecord::parse(&kv.value) else {
+            return Ok(());
+        };
+
+        let process = process.map(|process| process.to_string()).unwrap_or_default();
+        let put = Put::new(&key, ElectionRecord::encode(PROCESS_DIED, &process)).lease(lease);
+        let txn = Txn::new().when(Compare::mod_revision(&*key, Is::Equal, kv.mod_revision)).and_then(put);
+        client.commit_idempotent(txn).await.map(drop)
+    };
+
+    let outcome: Result<()> = recorded.await;
+    match outcome {
+        Err(error) if !is_outage(&error) => {
+            tracing::debug!(%error, name, "death of the leader was not recorded");
+            Ok(())
+        }
+        outcome => outcome,
     }
 }
 

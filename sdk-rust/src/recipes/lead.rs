@@ -12,6 +12,7 @@ use tokio::task::JoinSet;
 
 use super::acquire::{AcquireOptions, in_private_session, in_time, log_end};
 use super::catalog;
+use super::declarations::list_lease;
 use super::election::{Leadership, Tenure};
 use super::leader_health::LeaderCheck;
 use super::mutex::owner_or_default;
@@ -233,6 +234,7 @@ impl Candidate {
 
         let value = &self.value;
         let attempt = |session: Session| async move {
+            list_lease(&session, name);
             let value = owner_or_default(session.client(), value.clone());
             let lock = wait(session, value).await?;
             catalog::record_leader(lock.waiter()).await?;

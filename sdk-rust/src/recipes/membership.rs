@@ -12,6 +12,7 @@ use tokio::sync::watch;
 use super::catalog::{self, RecipeKind};
 use super::claim::Claim;
 use super::claim_loop::{Source, Working};
+use super::declarations::list_lease;
 use super::job::{self, Job};
 use super::keys::{key_of, prefix};
 use super::retry::commit_with_retry;
@@ -124,6 +125,7 @@ impl Recipe {
     async fn join(&self, session: Session, name: &str) -> Result<Group> {
         match self {
             Self::Job(job) => {
+                list_lease(&session, name);
                 catalog::record(&session, name, RecipeKind::Job).await;
                 Group::join(session, name, &job.schedule.to_string(), None).await
             }

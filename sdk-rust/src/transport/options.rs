@@ -26,7 +26,8 @@ const VIEW_BYTES_DEFAULT: usize = 64 << 20;
 pub enum BindLeases {
     /// Every lease lasts for its TTL.
     None,
-    /// The leases of registrations.
+    /// The leases of registrations. Those of a lifecycle's elections and jobs end early only if another process on the
+    /// machine sees their process die (S-19).
     #[default]
     Registrations,
     /// Also those of sessions, locks, elections and claims. If a transparent proxy closes only the member's side of the

@@ -2,8 +2,11 @@
 //!
 //! The lifecycles of the SDKs declare their names here. All live declarations of a name have the same service and registry
 //! namespace, because one transaction checks that and writes the declaration. No recipe depends on a declaration.
+//!
+//! The declared jobs and elections also pass on at once if a neighbour sees their process die (S-19).
 
 mod layout;
+mod neighbours;
 mod task;
 
 use std::collections::BTreeMap;
@@ -16,6 +19,8 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 use self::layout::{Name, Owner};
+use self::neighbours::Neighbours;
+pub(super) use self::neighbours::list_lease;
 use self::task::{Shared, Standing};
 use super::keys;
 use crate::client::Client;
@@ -30,6 +35,7 @@ const WAIT_MAX: Duration = Duration::from_secs(2);
 pub struct Declarations {
     shared: Arc<Shared>,
     task: Mutex<Option<JoinHandle<()>>>,
+    neighbours: Mutex<Option<Neighbours>>,
 }
 
 impl Client {
@@ -43,7 +49,7 @@ impl Client {
             standings: watch::Sender::default(),
             sessions: Mutex::default(),
         };
-        Declarations { shared: Arc::new(shared), task: Mutex::default() }
+        Declarations { shared: Arc::new(shared), task: Mutex::default(), neighbours: Mutex::default() }
     }
 }
 
@@ -74,6 +80,7 @@ impl Declarations {
             standings.len() > count_before
         });
         if has_new_names {
+            self.join_neighbours(recipes)?;
             self.task.lock().get_or_insert_with(|| handle.spawn(self.shared.clone().run()));
             let mut changes = self.shared.standings.subscribe();
             let decided = async { timeout(WAIT_MAX, changes.wait_for(is_decided)).await.map(drop) };
@@ -84,6 +91,15 @@ impl Declarations {
         let Some(refusal) = refusal_in(&self.shared.standings.borrow()) else { return Ok(()) };
         self.close().await;
         Err(refusal)
+    }
+
+    fn join_neighbours(&self, recipes: &[String]) -> Result<()> {
+        let Shared { client, owner, .. } = &*self.shared;
+        let mut neighbours = self.neighbours.lock();
+        if neighbours.is_none() && !recipes.is_empty() {
+            *neighbours = Neighbours::join(client, owner);
+        }
+        neighbours.as_ref().map_or(Ok(()), |neighbours| neighbours.cover(client, recipes))
     }
 
     /// Returns whether a job or election may start. It may not while another service has the name, or while that is
@@ -99,6 +115,7 @@ impl Declarations {
     /// # Cancel safety
     /// If the future is dropped, the declarations may remain until their lease expires.
     pub async fn close(&self) {
+        drop(self.neighbours.lock().take());
         let task = self.task.lock().take();
         if let Some(task) = task {
             task.abort();
