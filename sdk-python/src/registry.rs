@@ -1,6 +1,7 @@
 //! The service registry.
 
 use std::collections::BTreeMap;
+use std::num::NonZeroU32;
 
 use folkmoot_bridge as bridge;
 use pyo3::prelude::*;
@@ -12,7 +13,7 @@ use crate::macros::{calls, class};
 use crate::pending::{Pending, start};
 use crate::stream::Stream;
 
-class! { Registry Registration Balancer Pick }
+class! { Registry Registration Balancer Pick HttpCall }
 
 /// The handle through which a health check reports its result.
 #[pyclass(frozen, module = "folkmoot._native")]
@@ -94,6 +95,10 @@ calls! { Registry {
         Self(self.0.matching(bridge::Filter { version, zone, tags, attrs }))
     }
 
+    fn cached(&self, dir: Option<String>, max_age: Option<f64>) -> PyResult<Self> {
+        Ok(Self(self.0.cached(dir, durations(max_age)?)))
+    }
+
     fn balancer(&self, py: Python<'_>, service: String, policy: &str) -> PyResult<Pending> {
         let registry = self.0.clone();
         let policy = named("policy", policy, &POLICIES)?;
@@ -132,12 +137,73 @@ impl Balancer {
     fn instances(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
         self.0.instances().raise(py)?.to_py(py)
     }
+
+    fn http_call(
+        &self,
+        py: Python<'_>,
+        method: String,
+        has_idempotency_key: bool,
+        hash_key: &[u8],
+        attempts: Option<NonZeroU32>,
+    ) -> PyResult<HttpCall> {
+        let request =
+            bridge::HttpRequest { method, has_idempotency_key, hash_key: bytes(hash_key), attempts };
+        Ok(self.0.http_call(request).raise(py)?.into())
+    }
+}
+
+#[pyfunction]
+pub(crate) fn http_connect_timeout() -> f64 {
+    bridge::HTTP_CONNECT_TIMEOUT.as_secs_f64()
+}
+
+#[pymethods]
+impl HttpCall {
+    fn target(&self, py: Python<'_>) -> PyResult<Option<(String, u16)>> {
+        Ok(self.0.target().raise(py)?.map(|target| (target.host, target.port)))
+    }
+
+    fn failed(&self, py: Python<'_>, failure: &str, caller_time: f64, can_resend: bool) -> PyResult<bool> {
+        self.0.failed(failure, duration(caller_time)?, can_resend).raise(py)
+    }
+
+    fn responded(&self, py: Python<'_>, status: u16) -> PyResult<bool> {
+        self.0.responded(status).raise(py)
+    }
+
+    fn body_failed(
+        &self,
+        py: Python<'_>,
+        failure: &str,
+        caller_time: f64,
+        has_length: bool,
+        content_type: String,
+        pause: f64,
+        longest_pause: f64,
+    ) -> PyResult<()> {
+        let pause = duration(pause)?;
+        let longest_pause = duration(longest_pause)?;
+        let body = bridge::HttpBody { has_length, content_type, pause, longest_pause };
+        self.0.body_failed(failure, duration(caller_time)?, &body).raise(py)
+    }
+
+    fn finish(&self, py: Python<'_>) -> PyResult<()> {
+        self.0.finish().raise(py)
+    }
+
+    fn describe(&self, py: Python<'_>, service: &str, cause: &str) -> PyResult<String> {
+        self.0.describe(service, cause).raise(py)
+    }
 }
 
 #[pymethods]
 impl Pick {
     fn instance(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
         self.0.instance().raise(py)?.to_py(py)
+    }
+
+    fn addr(&self) -> String {
+        self.0.addr()
     }
 
     fn finish(&self, py: Python<'_>, success: bool, latency: Option<f64>) -> PyResult<()> {

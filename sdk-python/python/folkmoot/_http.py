@@ -1,0 +1,223 @@
+"""What the adapters for HTTP clients share. They report what they see, and the native part decides."""
+
+from __future__ import annotations
+
+import inspect
+import os
+from collections.abc import AsyncIterable, AsyncIterator, Generator, Iterable, Iterator, Mapping
+from contextlib import contextmanager
+from time import monotonic
+from typing import Any, Literal, TypeVar
+
+from . import _encode as enc
+from . import _native as native
+from . import sync
+from ._balancer import Balancer
+from ._errors import FolkmootError
+from ._lifecycle import Lifecycle
+from ._registry import Registry
+from ._requests import policy
+
+R = TypeVar("R", Registry, sync.Registry)
+
+AnyRegistry = Registry | sync.Registry
+AnyLifecycle = Lifecycle[Any] | sync.Lifecycle[Any]
+Failure = Literal["unsent", "broken", "timeout", "caller"]
+
+CONNECT_TIMEOUT = native.http_connect_timeout()
+"""Seconds for which an attempt waits for its connection, at most."""
+
+
+def _converted(registry: AnyRegistry, kind: type[R]) -> R:
+    """Return the registry for asyncio or for threads. The two classes have the same attributes."""
+    twin = object.__new__(kind)
+    vars(twin).update(vars(registry))
+    return twin
+
+
+class Service:
+    """A named service. Its balancer is opened by the first request of each process."""
+
+    def __init__(
+        self,
+        name: str,
+        registry: AnyRegistry | None,
+        lifecycle: AnyLifecycle | None,
+        attempts: int | None,
+        hash_header: str | None,
+        options: Mapping[str, Any],
+    ) -> None:
+        # Rejects a misspelt option now, and not at the first request.
+        inspect.signature(Registry.balancer).bind(None, name, **options)
+        is_hashed = "policy" in options and policy(options["policy"]) == "ring_hash"
+        if is_hashed != (hash_header is not None):
+            raise TypeError("the policy ring_hash and hash_header need each other, pass both")
+        if attempts is not None and enc.u32(attempts, "attempts") < 1:
+            raise ValueError("attempts must be at least 1, which turns retries off")
+        if registry is not None and lifecycle is not None:
+            raise TypeError("registry and lifecycle exclude each other, pass one of them")
+        _check_type("registry", registry, Registry, sync.Registry)
+        _check_type("lifecycle", lifecycle, Lifecycle, sync.Lifecycle)
+
+        self.name = enc.text(name, "service")
+        self.host = name.lower()
+        self._registry = registry
+        self._lifecycle = lifecycle
+        self._attempts = attempts
+        self._hash_header = enc.optional_text(hash_header, "hash_header")
+        self._options = options
+        self._own_client: sync.Client | None = None
+        self._opened: tuple[object, Balancer] | None = None
+        """The balancer, with the result of ``_owner`` for which it was opened."""
+
+    def balancer(self) -> Balancer:
+        """Return the balancer. Threads that open one at the same time don't wait for each other."""
+        owner = self._owner()
+        if (balancer := self._current(owner)) is None:
+            registry = _converted(self._source(), sync.Registry)
+            balancer = self._keep(owner, registry.balancer(self.name, **self._options))
+        return balancer
+
+    async def async_balancer(self) -> Balancer:
+        """Like ``balancer``, for asyncio."""
+        owner = self._owner()
+        if (balancer := self._current(owner)) is None:
+            registry = _converted(self._source(), Registry)
+            balancer = self._keep(owner, await registry.balancer(self.name, **self._options))
+        return balancer
+
+    def exchange(self, balancer: Balancer, method: str, headers: Mapping[str, Any]) -> Exchange:
+        """Pick the first instance for a request."""
+        key = b"" if self._hash_header is None else headers.get(self._hash_header, b"")
+        key = key.encode() if isinstance(key, str) else key
+        has_idempotency_key = bool(headers.get("Idempotency-Key"))
+        call = balancer._native.http_call(method, has_idempotency_key, key, self._attempts)
+        return Exchange(self.name, call)
+
+    def describe(self, error: FolkmootError) -> str:
+        """Return the message for a request that has found no instance."""
+        return f'call failed service="{self.name}": {error}'
+
+    def close(self) -> None:
+        """Stop following the service. A later request starts again."""
+        self._opened = None
+        client = self._own_client
+        self._own_client = None
+        if client is not None:
+            client.close()
+
+    def _owner(self) -> object:
+        # A balancer doesn't survive a fork, and a lifecycle that starts again has a new client.
+        return os.getpid(), None if self._lifecycle is None else self._lifecycle.client
+
+    def _current(self, owner: object) -> Balancer | None:
+        opened = self._opened
+        return opened[1] if opened is not None and opened[0] == owner else None
+
+    def _keep(self, owner: object, balancer: Balancer) -> Balancer:
+        balancer = self._current(owner) or balancer
+        self._opened = (owner, balancer)
+        return balancer
+
+    def _source(self) -> AnyRegistry:
+        if self._lifecycle is not None:
+            return self._lifecycle.client.registry(self._lifecycle._namespace)
+        if self._registry is not None:
+            return self._registry
+        if self._own_client is None:
+            client = sync.Client()
+            # Another thread may have been faster.
+            self._own_client = self._own_client or client
+        return self._own_client.registry()
+
+
+def _check_type(name: str, value: object, *kinds: type) -> None:
+    if value is not None and not isinstance(value, kinds):
+        raise TypeError(f"{name} must be a {kinds[0].__name__}, not {type(value).__name__}")
+
+
+class Exchange:
+    """One request. It measures how long each side has kept the other waiting."""
+
+    def __init__(self, service: str, call: native.HttpCall) -> None:
+        self.call = call
+        self.is_upload_broken = False
+        self._service = service
+        self._has_uploaded = False
+        self._caller_time = 0.0
+        self._last_read = 0.0
+        """When the caller last got a part of the response."""
+        self._read_begun = 0.0
+        self._longest_pause = 0.0
+
+    def target(self) -> tuple[str, int]:
+        """Return the host and port for the current attempt."""
+        target = self.call.target()
+        assert target is not None, "the call has ended"
+        return target
+
+    def upload(self, chunks: Iterable[bytes]) -> Iterator[bytes]:
+        """Pass on a body that can be read only once."""
+        with self._producing():
+            source = iter(chunks)
+        while True:
+            with self._producing():
+                chunk = next(source, None)
+            if chunk is None:
+                return
+            yield chunk
+
+    async def async_upload(self, chunks: AsyncIterable[bytes]) -> AsyncIterator[bytes]:
+        """Like ``upload``, for asyncio."""
+        source = aiter(chunks)
+        while True:
+            with self._producing():
+                chunk = await anext(source, None)
+            if chunk is None:
+                return
+            yield chunk
+
+    def failed(self, failure: Failure) -> bool:
+        """End an attempt without a response, and return whether to try the next target."""
+        failure = "caller" if self.is_upload_broken else failure
+        return self.call.failed(failure, self._caller_time, not self._has_uploaded)
+
+    def responded(self, status: int) -> bool:
+        """Note the start of the response, and return whether its body must be observed."""
+        self._last_read = monotonic()
+        return self.call.responded(status)
+
+    def begin_read(self) -> None:
+        """Note that the caller waits for the response's body."""
+        self._read_begun = monotonic()
+        self._caller_time += self._read_begun - self._last_read
+
+    def end_read(self) -> None:
+        """Note that a part of the body has arrived."""
+        self._last_read = monotonic()
+        self._longest_pause = max(self._longest_pause, self._last_read - self._read_begun)
+
+    def read_failed(self, failure: Failure, headers: Mapping[str, str]) -> None:
+        """End a call whose response, which has these headers, is incomplete."""
+        pause = monotonic() - self._read_begun
+        has_length = "Content-Length" in headers
+        content_type = headers.get("Content-Type", "")
+        self.call.body_failed(
+            failure, self._caller_time, has_length, content_type, pause, self._longest_pause
+        )
+
+    def describe(self, error: BaseException) -> str:
+        """Return the message for the client's error."""
+        return self.call.describe(self._service, str(error) or type(error).__name__)
+
+    @contextmanager
+    def _producing(self) -> Generator[None]:
+        self._has_uploaded = True
+        begun = monotonic()
+        try:
+            yield
+        except BaseException:
+            self.is_upload_broken = True
+            raise
+        finally:
+            self._caller_time += monotonic() - begun

@@ -1,0 +1,260 @@
+"""Lets requests call a service by its name. It needs the extra ``folkmoot[requests]``.
+
+::
+
+    session = requests.Session()
+    session.mount("http://inventory/", folkmoot.requests.Adapter("inventory"))
+    session.get("http://inventory/items")
+
+A request without a response goes to another instance if it wasn't sent, if its method is GET, HEAD, OPTIONS
+or TRACE, or if it has an ``Idempotency-Key`` header. A response is never retried.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Generator, Iterable, Iterator
+from contextvars import ContextVar
+from dataclasses import dataclass
+from functools import partial
+from typing import Any, TypeVar
+from urllib.parse import urlsplit
+
+import requests
+import urllib3
+from requests.adapters import DEFAULT_POOLSIZE, HTTPAdapter
+from urllib3.connection import HTTPConnection, HTTPSConnection
+from urllib3.exceptions import DecodeError, HTTPError, ReadTimeoutError
+
+from ._errors import FolkmootError
+from ._http import CONNECT_TIMEOUT, AnyLifecycle, AnyRegistry, Exchange, Failure, Service
+
+__all__ = ["Adapter"]
+
+_T = TypeVar("_T")
+
+_POOLS_MAX = 256
+"""The number of instances whose connections are kept."""
+_FILE_BLOCK_BYTES = 65536
+
+
+@dataclass
+class _Attempt:
+    service_host: str
+    host: str
+    port: int
+    is_unsent: bool = False
+
+
+_attempt: ContextVar[_Attempt] = ContextVar("attempt")
+"""The running attempt. requests has no argument that would carry it to the connection."""
+
+
+class _Connection(HTTPConnection):
+    """Notes whether connecting has failed. The errors of a handshake look like those of a sent request."""
+
+    def connect(self) -> None:
+        own_timeout: Any = self.timeout
+        self.timeout = CONNECT_TIMEOUT if own_timeout is None else min(own_timeout, CONNECT_TIMEOUT)
+        try:
+            super().connect()
+        except Exception:
+            _attempt.get().is_unsent = True
+            raise
+        finally:
+            self.timeout = own_timeout
+        if self.sock is not None:
+            self.sock.settimeout(own_timeout)
+
+
+class _TlsConnection(_Connection, HTTPSConnection):
+    pass
+
+
+class _Pool(urllib3.HTTPConnectionPool):
+    ConnectionCls: Any = _Connection
+
+
+class _TlsPool(urllib3.HTTPSConnectionPool):
+    ConnectionCls: Any = _TlsConnection
+
+
+class _Instances(HTTPAdapter):
+    """Connects to the instance of the running attempt. The URL keeps naming the service."""
+
+    def __init__(self, pool_maxsize: int) -> None:
+        super().__init__(pool_connections=_POOLS_MAX, pool_maxsize=pool_maxsize)
+        manager: Any = self.poolmanager
+        manager.pool_classes_by_scheme = {"http": _Pool, "https": _TlsPool}
+
+    def build_connection_pool_key_attributes(self, request: Any, verify: Any, cert: Any = None) -> Any:
+        attributes: Any = super().build_connection_pool_key_attributes(request, verify, cert)
+        address, options = attributes
+        attempt = _attempt.get()
+        address.update(host=attempt.host, port=attempt.port)
+        if address["scheme"] == "https":
+            options["server_hostname"] = attempt.service_host
+        return attributes
+
+
+class _Download(urllib3.HTTPResponse):
+    """The body of a good response."""
+
+    exchange: Exchange
+
+    def read(self, *args: Any, **kwargs: Any) -> bytes:
+        return self._observe(partial(super().read, *args, **kwargs))
+
+    def read1(self, *args: Any, **kwargs: Any) -> bytes:
+        return self._observe(partial(super().read1, *args, **kwargs))
+
+    def read_chunked(self, *args: Any, **kwargs: Any) -> Generator[bytes]:
+        chunks = super().read_chunked(*args, **kwargs)
+        while (chunk := self._observe(partial(next, chunks, None))) is not None:
+            yield chunk
+
+    def close(self) -> None:
+        self.exchange.call.finish()
+        super().close()
+
+    def _observe(self, read: Callable[[], _T]) -> _T:
+        self.exchange.begin_read()
+        try:
+            part = read()
+        except DecodeError:
+            # The body has arrived, and what it contains is the application's matter.
+            raise
+        except HTTPError as error:
+            failure: Failure = "timeout" if isinstance(error, ReadTimeoutError) else "broken"
+            self.exchange.read_failed(failure, self.headers)
+            error.args = (self.exchange.describe(error),)
+            raise
+        self.exchange.end_read()
+        if self.isclosed():
+            self.exchange.call.finish()
+        return part
+
+
+def _failure(attempt: _Attempt, error: BaseException) -> Failure:
+    # The only part of a URL that can still be invalid is the host that the instance has registered.
+    if attempt.is_unsent or isinstance(error, requests.exceptions.InvalidURL):
+        return "unsent"
+    if isinstance(error, requests.Timeout):
+        return "timeout"
+    return "broken" if isinstance(error, requests.ConnectionError) else "caller"
+
+
+def _chunks(body: Any) -> Iterator[bytes]:
+    if hasattr(body, "read"):
+        while block := body.read(_FILE_BLOCK_BYTES):
+            yield block
+    else:
+        yield from body
+
+
+def _is_stream(body: object) -> bool:
+    if hasattr(body, "read"):
+        return True
+    return isinstance(body, Iterable) and not isinstance(body, str | bytes | bytearray | memoryview)
+
+
+class Adapter(HTTPAdapter):
+    """Sends the requests of a ``requests.Session`` to the instances of one service.
+
+    A session mounts adapters by prefix, so this one may also get requests for other hosts. It sends them as
+    an ordinary adapter does.
+    """
+
+    def __init__(
+        self,
+        service: str,
+        *,
+        registry: AnyRegistry | None = None,
+        lifecycle: AnyLifecycle | None = None,
+        attempts: int | None = None,
+        hash_header: str | None = None,
+        pool_maxsize: int = DEFAULT_POOLSIZE,
+        **balancer: Any,
+    ) -> None:
+        """Name the service, without connecting yet. The adapter also works in a forked child.
+
+        :param registry: where to look the service up. By default, a client is made from the environment.
+        :param lifecycle: a lifecycle whose client and registry namespace to use, instead of ``registry``.
+        :param attempts: how many instances a request tries at most; 3 by default, and 1 turns retries off.
+        :param hash_header: the request header whose value is the key for the policy ``ring_hash``.
+        :param pool_maxsize: how many idle connections to keep for each instance.
+        :param balancer: further arguments of ``Registry.balancer``, such as ``policy`` and ``cache_dir``.
+        """
+        self._service = Service(service, registry, lifecycle, attempts, hash_header, balancer)
+        self._idle_max = pool_maxsize
+        self._instances: dict[int, _Instances] = {}
+        """By process id, because a forked child must not use the connections of its parent."""
+        super().__init__(pool_maxsize=pool_maxsize)
+
+    def send(
+        self,
+        request: requests.PreparedRequest,
+        stream: bool = False,
+        timeout: Any = None,
+        verify: Any = True,
+        cert: Any = None,
+        proxies: Any = None,
+    ) -> requests.Response:
+        """Send a request. Without a usable instance, raise ``requests.ConnectionError``."""
+        url = urlsplit(request.url or "")
+        if url.hostname != self._service.host or url.port is not None:
+            return super().send(request, stream, timeout, verify, cert, proxies)
+
+        try:
+            exchange = self._service.exchange(self._service.balancer(), request.method or "", request.headers)
+        except FolkmootError as error:
+            raise requests.ConnectionError(self._service.describe(error), request=request) from error
+
+        pid = os.getpid()
+        instances = self._instances.get(pid) or self._instances.setdefault(pid, _Instances(self._idle_max))
+        copy = self._for_instances(exchange, request)
+        while True:
+            attempt = _Attempt(self._service.host, *exchange.target())
+            token = _attempt.set(attempt)
+            try:
+                response = instances.send(copy, stream, timeout, verify, cert)
+                break
+            except BaseException as error:
+                if exchange.failed(_failure(attempt, error)):
+                    continue
+                if isinstance(error, requests.RequestException) and not exchange.is_upload_broken:
+                    raise type(error)(exchange.describe(error), request=request) from error
+                raise
+            finally:
+                _attempt.reset(token)
+
+        response.request = request
+        # Digest authentication sends its second request through this attribute.
+        response.connection = self
+        if exchange.responded(response.status_code):
+            # A wrapper would hide the attributes that callers set, such as `decode_content`.
+            body: Any = response.raw
+            body.exchange = exchange
+            body.__class__ = _Download
+        return response
+
+    def close(self) -> None:
+        """Close the connections, and stop following the service."""
+        self._service.close()
+        if (instances := self._instances.pop(os.getpid(), None)) is not None:
+            instances.close()
+        super().close()
+
+    def _for_instances(
+        self, exchange: Exchange, request: requests.PreparedRequest
+    ) -> requests.PreparedRequest:
+        copy: Any = requests.PreparedRequest()
+        vars(copy).update(vars(request))
+        copy.headers = request.headers.copy()
+        copy.headers.setdefault("Host", self._service.host)
+        # After a redirect, the session adds the password of a proxy that this request doesn't use.
+        copy.headers.pop("Proxy-Authorization", None)
+        if _is_stream(request.body):
+            copy.body = exchange.upload(_chunks(request.body))
+        prepared: requests.PreparedRequest = copy
+        return prepared
