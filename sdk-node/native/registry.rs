@@ -1,6 +1,7 @@
 //! The service registry.
 
 use std::collections::HashMap;
+use std::num::NonZeroU32;
 use std::sync::Arc;
 
 use folkmoot_bridge as bridge;
@@ -261,6 +262,11 @@ impl Registry {
     }
 
     #[napi]
+    pub fn cached(&self, dir: Option<String>, max_age_ms: Option<f64>) -> Result<Registry> {
+        Ok(Self(self.0.cached(dir, maybe_millis(max_age_ms)?)))
+    }
+
+    #[napi]
     pub fn resolve<'e>(
         &self,
         env: &'e Env,
@@ -371,6 +377,88 @@ impl Balancer {
     #[napi]
     pub fn instances(&self) -> Result<Vec<Instance>> {
         Ok(instances(self.0.instances().map_err(fail)?))
+    }
+
+    #[napi]
+    pub fn http_call(
+        &self,
+        method: String,
+        has_idempotency_key: bool,
+        hash_key: Option<Buffer>,
+        attempts: Option<u32>,
+    ) -> Result<HttpCall> {
+        let hash_key = hash_key.as_ref().map(bytes).unwrap_or_default();
+        let attempts = attempts.and_then(NonZeroU32::new);
+        let request = bridge::HttpRequest { method, has_idempotency_key, hash_key, attempts };
+        Ok(HttpCall(self.0.http_call(request).map_err(fail)?))
+    }
+}
+
+#[napi(object, object_from_js = false)]
+pub struct HttpTarget {
+    pub id: String,
+    pub host: String,
+    pub port: u16,
+}
+
+#[napi(object, object_to_js = false)]
+pub struct HttpBody {
+    pub has_length: bool,
+    pub content_type: String,
+    pub pause_ms: f64,
+    pub longest_pause_ms: f64,
+}
+
+#[napi]
+pub struct HttpCall(bridge::HttpCall);
+
+#[napi]
+impl HttpCall {
+    #[napi]
+    pub fn connect_timeout_ms() -> f64 {
+        bridge::HTTP_CONNECT_TIMEOUT.as_secs_f64() * 1000.0
+    }
+
+    #[napi]
+    pub fn target(&self) -> Result<Option<HttpTarget>> {
+        let target = self.0.target().map_err(fail)?;
+        Ok(target.map(|bridge::HttpTarget { id, host, port }| HttpTarget { id, host, port }))
+    }
+
+    #[napi]
+    pub fn is_repeatable(&self) -> Result<bool> {
+        self.0.is_repeatable().map_err(fail)
+    }
+
+    #[napi]
+    pub fn failed(&self, failure: String, caller_ms: f64, can_resend: bool) -> Result<bool> {
+        self.0.failed(&failure, millis(caller_ms)?, can_resend).map_err(fail)
+    }
+
+    #[napi]
+    pub fn responded(&self, status: u16) -> Result<bool> {
+        self.0.responded(status).map_err(fail)
+    }
+
+    #[napi]
+    pub fn body_failed(&self, failure: String, caller_ms: f64, body: HttpBody) -> Result<()> {
+        let body = bridge::HttpBody {
+            has_length: body.has_length,
+            content_type: body.content_type,
+            pause: millis(body.pause_ms)?,
+            longest_pause: millis(body.longest_pause_ms)?,
+        };
+        self.0.body_failed(&failure, millis(caller_ms)?, &body).map_err(fail)
+    }
+
+    #[napi]
+    pub fn finish(&self) -> Result<()> {
+        self.0.finish().map_err(fail)
+    }
+
+    #[napi]
+    pub fn describe(&self, service: String, cause: String) -> Result<String> {
+        self.0.describe(&service, &cause).map_err(fail)
     }
 }
 
