@@ -18,6 +18,7 @@ spring-dev: jvm-dev $(SPRING)/backend.jar
 go-examples: setup-go
 	$(WITHOUT_CGO) go build -C sdk-go -o $(GO_BIN)/example-backend ../examples/gateway/backend.go
 	$(WITHOUT_CGO) go build -C sdk-go -o $(GO_BIN)/example-replica ../examples/leader-election/replica.go
+	$(WITHOUT_CGO) go build -C sdk-go -o $(GO_BIN)/http-caller ./internal/httpcaller
 
 # ALL_LANGUAGES=1 adds the participants in Java and Ruby.
 examples-dev: go-examples tools python-dev node-dev $(if $(filter 1,$(ALL_LANGUAGES)),spring-dev ruby-dev)

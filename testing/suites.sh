@@ -109,7 +109,10 @@ operations_test() { e2e_python -m pytest -q -m 'not nightly' --durations=5 "$@";
 operations_nightly() { SDK_PYTHON=$SDK_PYTHON e2e_python -m pytest -v -s -m nightly "$@"; }
 discovery_test() { discovery_python -m pytest -q -m 'not nightly' "$@"; }
 discovery_nightly() { NIGHTLY=1 discovery_python -m pytest -v "$@"; }
-frameworks_test() { ETCD=$(newest_etcd) PATH=$PATH:/usr/sbin examples_python -m pytest ../testing/e2e/frameworks "$@"; }
+frameworks_test() {
+  ETCD=$(newest_etcd) GO_HTTP_CALLER=$GO_BIN/http-caller PATH=$PATH:/usr/sbin \
+    examples_python -m pytest ../testing/e2e/frameworks "$@"
+}
 recipes_nightly() { recipes_python -m pytest -v -s -m nightly "$@"; }
 
 # Compares SEEDS seeds with the newest etcd. A third as many each have users, use the JSON gateway, or run against

@@ -1,0 +1,150 @@
+"""What only the adapters for httpx and requests have: forks, lifecycles and their options."""
+
+import asyncio
+import io
+import os
+import subprocess
+import sys
+
+import folkmoot
+import folkmoot.httpx
+import folkmoot.requests
+import folkmoot.sync
+import httpx
+import pytest
+import requests
+from calls import World
+
+from harness import HOST, Site
+
+
+@pytest.fixture(scope="module")
+def world():
+    with Site() as site:
+        yield World(site)
+
+
+def with_httpx(service, **options):
+    return httpx.Client(transport=folkmoot.httpx.Transport(service, **options), trust_env=False)
+
+
+def with_requests(service, **options):
+    session = requests.Session()
+    session.mount(f"http://{service}/", folkmoot.requests.Adapter(service, **options))
+    return session
+
+
+each_client = pytest.mark.parametrize("make", [with_httpx, with_requests])
+
+
+@each_client
+@pytest.mark.filterwarnings("ignore:.*use of fork.*:DeprecationWarning")
+def test_a_forked_child_has_its_own_balancer_and_connections(world, make, monkeypatch):
+    monkeypatch.setenv("FOLKMOOT_ENDPOINTS", world.member.endpoint)
+    service = f"forked-{next(world.numbers)}"
+    backend = world.backend()
+    world.register(service, backend)
+
+    with make(service) as http:
+        http.get(f"http://{service}/")
+        child = os.fork()
+        if child == 0:
+            try:
+                http.get(f"http://{service}/")
+                http.close()
+            finally:
+                os._exit(0)
+        os.waitpid(child, 0)
+        http.get(f"http://{service}/")
+
+    before, in_child, after = (one.peer for one in backend.received)
+    assert before == after != in_child
+
+
+@each_client
+def test_a_lifecycle_supplies_its_environment_and_namespace_also_after_a_close(world, make, monkeypatch):
+    monkeypatch.setenv("FOLKMOOT_ENDPOINTS", world.member.endpoint)
+    service = f"scoped-{next(world.numbers)}"
+    world.register(service, world.backend("unavailable"))
+    registry = world.client.in_environment("prod").registry("shop")
+    registry.register(service, host=HOST, port=world.backend().port, id="prod")
+    lifecycle = folkmoot.sync.Lifecycle("caller", environment="prod", namespace="shop")
+
+    with make(service, lifecycle=lifecycle) as http:
+        for _ in range(2):
+            assert http.get(f"http://{service}/").status_code == 200
+            lifecycle.close()
+
+
+def test_each_transport_takes_the_registry_of_either_client(world):
+    world.register("either", world.backend())
+
+    async def call():
+        async with folkmoot.Client(world.member.endpoint) as client:
+            with with_httpx("either", registry=client.registry()) as http:
+                assert http.get("http://either/").text == "ok"
+        transport = folkmoot.httpx.AsyncTransport("either", registry=world.client.registry())
+        async with httpx.AsyncClient(transport=transport, trust_env=False) as http:
+            assert (await http.get("http://either/")).text == "ok"
+
+    asyncio.run(call())
+
+
+@each_client
+def test_a_header_is_the_key_of_a_ring_hash(world, make):
+    service = f"hashed-{next(world.numbers)}"
+    backends = [world.backend() for _ in range(3)]
+    for backend in backends:
+        world.register(service, backend)
+
+    with make(service, registry=world.client.registry(), policy="ring_hash", hash_header="X-User") as http:
+        for user in [*range(20), *range(20)]:
+            http.get(f"http://{service}/", headers={"x-user": str(user)})
+
+    users = [{one.headers["X-User"] for one in backend.received} for backend in backends]
+    assert sum(map(len, users)) == 20
+    assert max(map(len, users)) < 20
+
+
+def test_a_file_that_was_not_read_yet_goes_to_another_instance(world):
+    dead = world.backend()
+    dead.kill()
+    alive = world.backend()
+    for backend in dead, alive:
+        world.register("files", backend)
+    content = b"text" * 50_000
+
+    with with_requests("files", registry=world.client.registry()) as http:
+        for _ in range(2):
+            http.put("http://files/", data=io.BytesIO(content))
+
+    assert [one.body for one in alive.received] == [content] * 2
+
+
+def test_a_transport_refuses_other_hosts(world):
+    backend = world.backend()
+    with with_httpx("named", registry=world.client.registry()) as http:
+        with pytest.raises(httpx.ConnectError, match="host of the URL is not the service"):
+            http.get(f"http://{HOST}:{backend.port}/")
+        assert backend.received == []
+
+
+@each_client
+@pytest.mark.parametrize(
+    ("options", "message"),
+    [
+        ({"polcy": "p2c"}, "polcy"),
+        ({"policy": "fastest"}, "policy"),
+        ({"policy": "ring_hash"}, "hash_header"),
+        ({"attempts": 0}, "at least 1"),
+        ({"registry": "default"}, "must be a Registry"),
+    ],
+)
+def test_a_bad_option_fails_before_the_first_request(make, options, message):
+    with pytest.raises((TypeError, ValueError), match=message):
+        make("inventory", **options)
+
+
+def test_the_package_imports_neither_library():
+    program = "import sys, folkmoot, folkmoot.sync; assert not {'httpx', 'requests'} & set(sys.modules)"
+    subprocess.run([sys.executable, "-c", program], check=True)
