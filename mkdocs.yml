@@ -27,7 +27,7 @@ nav:
           - All languages, and .NET: guides/languages.md
           - Rust: ../sdk-rust/README.md
           - Python: ../sdk-python/README.md
-          - FastAPI and Django: guides/python-services.md
+          - FastAPI, Django, Flask and Celery: guides/python-services.md
           - Node: ../sdk-node/README.md
           - Fastify, Express and NestJS: guides/node-services.md
           - Go: ../sdk-go/README.md
@@ -40,6 +40,7 @@ nav:
           - Application metrics and traces: guides/observability.md
       - Discover services:
           - Register and call a service: guides/discovery.md
+          - Call a service by its name: guides/calling-services.md
           - DNS, Consul's API and health checks: guides/agent.md
           - Run an agent on each host: guides/agent-on-demand.md
           - Fail over to another site: guides/sites.md
