@@ -67,6 +67,11 @@ pub fn detached<T: Send + 'static>(
 pub(crate) fn ffi_call<T>(work: impl FnOnce() -> Result<T>) -> Result<T> {
     let handle = runtime()?;
     let _entered = handle.enter();
+    without_panic(work)
+}
+
+/// Like [`ffi_call`], for code that needs no runtime. Finding the runtime costs a system call.
+pub(crate) fn without_panic<T>(work: impl FnOnce() -> Result<T>) -> Result<T> {
     catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|panic| Err(BridgeError::panicked(&*panic)))
 }
 

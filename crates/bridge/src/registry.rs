@@ -14,7 +14,7 @@ use tokio::sync::watch;
 
 use crate::client::Client;
 use crate::error::BridgeError;
-use crate::ffi_guard::{OwnedByProcess, Result, detached, ffi_call, ffi_future};
+use crate::ffi_guard::{OwnedByProcess, Result, detached, ffi_call, ffi_future, without_panic};
 use crate::health::{HealthCheck, run_check};
 use crate::stream::{Cell, Source, stream};
 
@@ -67,12 +67,21 @@ pub struct Registry {
     namespace: String,
     zone: String,
     filters: Vec<recipe::Filter>,
+    cache_dir: Option<String>,
+    cache_max_age: Option<Duration>,
 }
 
 impl Client {
     /// Returns the registry of this namespace. `zone` is the zone of this process; empty if it has none.
     pub fn registry(&self, namespace: String, zone: String) -> Registry {
-        Registry { client: self.clone(), namespace, zone, filters: Vec::new() }
+        Registry {
+            client: self.clone(),
+            namespace,
+            zone,
+            filters: Vec::new(),
+            cache_dir: None,
+            cache_max_age: None,
+        }
     }
 }
 
@@ -82,7 +91,21 @@ impl Registry {
         for filter in &self.filters {
             registry = registry.matching(filter.clone());
         }
+        if let Some(dir) = &self.cache_dir {
+            registry = registry.cache_dir(dir);
+        }
+        if let Some(max_age) = self.cache_max_age {
+            registry = registry.cache_max_age(max_age);
+        }
         Ok(registry)
+    }
+
+    /// Returns a registry whose subscriptions and balancers have these cache settings. `None` leaves one as it is.
+    pub fn cached(&self, dir: Option<String>, max_age: Option<Duration>) -> Self {
+        let mut registry = self.clone();
+        registry.cache_dir = dir.or(registry.cache_dir);
+        registry.cache_max_age = max_age.or(registry.cache_max_age);
+        registry
     }
 
     /// Returns a registry that finds only the instances that also pass this filter.
@@ -310,21 +333,20 @@ impl Registration {
 
 /// Picks instances of a service for calls. While the store is unavailable, it uses the last known instances.
 #[derive(Clone, Debug)]
-pub struct Balancer(Arc<OwnedByProcess<recipe::Balancer>>);
+pub struct Balancer(pub(crate) Arc<OwnedByProcess<recipe::Balancer>>);
 
 impl Balancer {
     /// Picks an instance for one call; `key` is used only by [`Policy::RingHash`]. Fails with `NO_INSTANCES` if no
     /// instance is available.
     pub fn pick(&self, key: Option<Bytes>) -> Result<Pick, BridgeError> {
         let balancer = self.0.get()?;
-        ffi_call(|| {
+        without_panic(|| {
             let pick = match key {
                 Some(key) => balancer.pick_for(key)?,
                 None => balancer.pick()?,
             };
-            let instance = pick.instance().clone();
-            let picked = Picked { instance, since: Instant::now(), pick: Lock::new(Some(pick)) };
-            Ok(Pick(Arc::new(OwnedByProcess::new(picked))))
+            let instance = pick.shared_instance();
+            Ok(Pick(Arc::new(Picked { instance, since: Instant::now(), pick: Lock::new(Some(pick)) })))
         })
     }
 
@@ -337,7 +359,7 @@ impl Balancer {
 
 #[derive(Debug)]
 struct Picked {
-    instance: Instance,
+    instance: Arc<Instance>,
     since: Instant,
     /// `None` once the result has been reported.
     pick: Lock<Option<recipe::Pick>>,
@@ -345,20 +367,26 @@ struct Picked {
 
 /// An instance picked for one call. Dropping the last clone without [`Pick::finish`] counts as a success.
 #[derive(Clone, Debug)]
-pub struct Pick(Arc<OwnedByProcess<Picked>>);
+pub struct Pick(Arc<Picked>);
 
 impl Pick {
     /// Returns the instance.
     pub fn instance(&self) -> Result<Instance, BridgeError> {
-        Ok(self.0.get()?.instance.clone())
+        Ok(Instance::clone(&self.0.instance))
+    }
+
+    /// Returns the `host:port` of the instance.
+    pub fn addr(&self) -> String {
+        self.0.instance.addr()
     }
 
     /// Reports the result of the call. `latency` defaults to the time since the pick. Only the first report
     /// counts.
     pub fn finish(&self, success: bool, latency: Option<Duration>) -> Result<(), BridgeError> {
-        let picked = self.0.get()?;
-        ffi_call(|| {
-            if let Some(pick) = picked.pick.lock().take() {
+        let picked = &self.0;
+        without_panic(|| {
+            // Whoever holds the lock is the first to report. A forked child may have inherited it in that state.
+            if let Some(pick) = picked.pick.try_lock().and_then(|mut pick| pick.take()) {
                 let outcome = if success { recipe::Outcome::Success } else { recipe::Outcome::Failure };
                 pick.done_with(outcome, latency.unwrap_or_else(|| picked.since.elapsed()));
             }

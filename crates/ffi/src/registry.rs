@@ -62,6 +62,10 @@ impl NativeRegistry {
         Self(self.0.matching(filter))
     }
 
+    pub fn cached(&self, dir: Option<String>, max_age: Option<Duration>) -> Self {
+        Self(self.0.cached(dir, max_age))
+    }
+
     pub fn resolve(&self, call: i64, service: String) {
         start_call!(call, self.0 => resolve(service));
     }

@@ -3,11 +3,14 @@
 pub(crate) mod acquire;
 pub(crate) mod admission;
 pub(crate) mod barrier;
+pub(crate) mod batcher;
+mod cache_files;
 pub(crate) mod catalog;
 pub(crate) mod claim;
 pub(crate) mod claim_loop;
 #[cfg(feature = "config")]
 pub mod config;
+pub(crate) mod counter;
 pub(crate) mod cron;
 #[doc(hidden)]
 pub mod declarations;
@@ -18,6 +21,7 @@ pub(crate) mod fence;
 #[cfg(test)]
 #[cfg(feature = "config")]
 mod go_vectors;
+mod hash;
 pub(crate) mod holders;
 pub(crate) mod job;
 pub(crate) mod keys;
@@ -27,6 +31,7 @@ pub(crate) mod membership;
 pub(crate) mod message_queue;
 pub mod mutex;
 pub(crate) mod orphan_cleanup;
+mod passive;
 pub mod registry;
 pub(crate) mod retry;
 pub(crate) mod retry_delay;

@@ -22,7 +22,6 @@
 mod formats;
 #[cfg(test)]
 mod go_vectors;
-mod hash;
 mod namespace;
 mod publishing;
 pub(super) mod releases;

@@ -2,15 +2,19 @@
 //!
 //! Instances are filtered by health (`Up`, or `Degraded` if none is up), then by their ejections for repeated failures,
 //! and then by zone. The policy picks among the rest. If fewer than half of the instances are usable, health is ignored
-//! so that the few healthy ones are not overloaded.
+//! so that the few healthy ones are not overloaded. The candidates are kept until an instance changes, or an ejection
+//! begins or ends, so a pick scans nothing.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use rand::{Rng, RngExt as _};
-use sha2::{Digest as _, Sha256};
 
+use super::hash_ring::{self, HashRing};
 use super::instance::{Health, Instance};
+use super::pool::{Candidate, Pool};
+use super::rotation::Clock;
 use crate::clock::BootInstant;
 
 /// Load balancing policy.
@@ -86,7 +90,8 @@ impl Window {
 
 #[derive(Clone, Debug)]
 struct InstanceStats {
-    instance: Instance,
+    instance: Arc<Instance>,
+    id_hash: u64,
     inflight: u32,
     /// Smoothed latency in seconds; 0 before the first answer. It decays while there are no calls. Otherwise an
     /// instance that was slow once, for example during its first connection, would never be picked again.
@@ -98,15 +103,14 @@ struct InstanceStats {
     has_last_call_failed: bool,
     ejections: u32,
     ejected_until: Option<BootInstant>,
-    /// Current weight in the smooth weighted round robin.
-    current: i64,
     window: Window,
 }
 
 impl InstanceStats {
     fn new(instance: Instance) -> Self {
         Self {
-            instance,
+            id_hash: hash_ring::hash(instance.id.as_bytes()),
+            instance: Arc::new(instance),
             inflight: 0,
             latency: 0.0,
             last_call: None,
@@ -114,7 +118,6 @@ impl InstanceStats {
             has_last_call_failed: false,
             ejections: 0,
             ejected_until: None,
-            current: 0,
             window: Window::default(),
         }
     }
@@ -164,51 +167,107 @@ impl InstanceStats {
     }
 }
 
+/// The instances among which the policy picks.
+#[derive(Debug)]
+struct Candidates {
+    /// The preferred ones, and those of the other zones if the client's zone is too small.
+    pools: [Pool; 2],
+    /// The part of the calls that goes to the first pool.
+    preferred_share: f64,
+    /// The end of the next ejection.
+    valid_until: Option<BootInstant>,
+}
+
 /// The instances of a service, with the latency and failure statistics that this client has collected for them.
 #[derive(Debug)]
 pub(crate) struct Picker {
+    /// Sorted by id, so that round robin doesn't depend on the order of the registrations.
     hosts: Vec<InstanceStats>,
     policy: Policy,
     zone: String,
     window_end: Option<BootInstant>,
+    /// `None` after a change of `hosts`, or of their ejections.
+    candidates: Option<Candidates>,
+    /// Has all of `hosts` if the policy needs that.
+    ring: Option<HashRing>,
+    /// The round robin of each pool. Retries have their own, so that they skip nobody's turn.
+    clocks: [Clock; 2],
+    retry_clocks: [Clock; 2],
 }
 
 impl Picker {
     pub fn new(policy: Policy, zone: String) -> Self {
-        Self { hosts: Vec::new(), policy, zone, window_end: None }
+        Self {
+            hosts: Vec::new(),
+            policy,
+            zone,
+            window_end: None,
+            candidates: None,
+            ring: (policy == Policy::RingHash).then(HashRing::default),
+            clocks: Default::default(),
+            retry_clocks: Default::default(),
+        }
     }
 
     /// Replaces the instances. An instance that was already known keeps its statistics, unless it has restarted.
     pub fn set(&mut self, instances: impl IntoIterator<Item = Instance>) {
         let instances = Vec::from_iter(instances);
-        let ids: BTreeSet<_> = instances.iter().map(|instance| instance.id.clone()).collect();
-        self.hosts.retain(|host| ids.contains(&host.instance.id));
+        let ids: BTreeSet<_> = instances.iter().map(|instance| instance.id.as_str()).collect();
+        self.remove_where(|id| !ids.contains(id));
         self.update(instances, &[]);
     }
 
     /// Applies a change. It copies no other instance, so that a flood of registrations stays cheap.
     pub fn update(&mut self, put: impl IntoIterator<Item = Instance>, removed: &[Instance]) {
+        self.candidates = None;
         if !removed.is_empty() {
-            let ids: BTreeSet<_> = removed.iter().map(|instance| &instance.id).collect();
-            self.hosts.retain(|host| !ids.contains(&host.instance.id));
+            let ids: BTreeSet<_> = removed.iter().map(|instance| instance.id.as_str()).collect();
+            self.remove_where(|id| ids.contains(id));
         }
 
         let mut added = Vec::new();
         for instance in put {
-            // The same incarnation keeps its statistics. A restarted instance begins with new ones.
-            match self.hosts.binary_search_by(|host| host.instance.id.cmp(&instance.id)) {
-                Ok(at) if self.hosts[at].instance.incarnation == instance.incarnation => {
-                    self.hosts[at].instance = instance;
-                }
-                Ok(at) => self.hosts[at] = InstanceStats::new(instance),
-                Err(_) => added.push(InstanceStats::new(instance)),
+            let Some(at) = self.position(&instance.id) else {
+                added.push(InstanceStats::new(instance));
+                continue;
+            };
+            let host = &mut self.hosts[at];
+            if let Some(ring) = self.ring.as_mut().filter(|_| host.instance.weight != instance.weight) {
+                ring.remove(host.id_hash, host.instance.weight);
+                ring.insert(host.id_hash, instance.weight);
             }
+            // The same incarnation keeps its statistics. A restarted instance begins with new ones.
+            if host.instance.incarnation == instance.incarnation {
+                host.instance = Arc::new(instance);
+            } else {
+                *host = InstanceStats::new(instance);
+            }
+        }
+
+        if let Some(ring) = &mut self.ring {
+            added.iter().for_each(|host| ring.insert(host.id_hash, host.instance.weight));
         }
         if !added.is_empty() {
             self.hosts.append(&mut added);
-            // Round robin follows this order, so it must not depend on the order of the input.
             self.hosts.sort_by(|a, b| a.instance.id.cmp(&b.instance.id));
         }
+    }
+
+    fn remove_where(&mut self, is_removed: impl Fn(&str) -> bool) {
+        for host in self.hosts.extract_if(.., |host| is_removed(&host.instance.id)) {
+            if let Some(ring) = &mut self.ring {
+                ring.remove(host.id_hash, host.instance.weight);
+            }
+        }
+    }
+
+    fn position(&self, id: &str) -> Option<usize> {
+        self.hosts.binary_search_by(|host| host.instance.id.as_str().cmp(id)).ok()
+    }
+
+    /// Returns the index of a picked instance, unless it has left or restarted since.
+    fn position_of_run(&self, instance: &Instance) -> Option<usize> {
+        self.position(&instance.id).filter(|at| self.hosts[*at].instance.incarnation == instance.incarnation)
     }
 
     /// Returns the indexes of the instances that have a weight, and one of the `wanted` states.
@@ -236,45 +295,28 @@ impl Picker {
         indexes
     }
 
-    /// Narrows `usable` to the client's zone, provided that zone has enough instances to handle its share of the calls.
-    fn by_zone(&self, usable: Vec<usize>, rng: &mut impl Rng) -> Vec<usize> {
+    /// Splits `usable` into the client's zone and the others, and returns the share of calls that this zone can handle.
+    /// Without a preference, the first list has all.
+    fn by_zone(&self, usable: Vec<usize>) -> ([Vec<usize>; 2], f64) {
         if self.zone.is_empty() || usable.len() < ZONE_INSTANCES_MIN {
-            return usable;
+            return ([usable, Vec::new()], 1.0);
         }
 
         let (in_own_zone, in_other_zones): (Vec<usize>, Vec<usize>) =
             usable.iter().partition(|index| self.hosts[**index].instance.zone == self.zone);
         if in_own_zone.len() < ZONE_OWN_MIN || in_other_zones.is_empty() {
-            return usable;
+            return ([usable, Vec::new()], 1.0);
         }
 
-        let mut zones: Vec<&str> =
-            usable.iter().map(|index| self.hosts[*index].instance.zone.as_str()).collect();
-        zones.sort_unstable();
-        zones.dedup();
+        let zones: BTreeSet<_> = usable.iter().map(|index| &self.hosts[*index].instance.zone).collect();
         let average_per_zone = usable.len() as f64 / zones.len() as f64;
         // If clients are spread evenly over the zones, this is the part of its clients' calls that the zone can handle.
         let share = in_own_zone.len() as f64 / average_per_zone;
-        if share >= ZONE_SHARE_MIN {
-            return in_own_zone;
-        }
-        // The client's zone is too small, so the excess calls spill over to the other zones.
-        if rng.random_bool(share.clamp(0.0, 1.0)) { in_own_zone } else { in_other_zones }
+        ([in_own_zone, in_other_zones], if share >= ZONE_SHARE_MIN { 1.0 } else { share })
     }
 
-    /// Picks an instance, and counts the call as started. The key is used only by [`Policy::RingHash`].
-    pub fn pick(&mut self, now: BootInstant, key: &[u8], rng: &mut impl Rng) -> Option<Instance> {
-        self.pick_untried(now, key, &[], rng)
-    }
-
-    /// Like [`Picker::pick`], but leaves out the addresses in `tried`.
-    pub fn pick_untried(
-        &mut self,
-        now: BootInstant,
-        key: &[u8],
-        tried: &[String],
-        rng: &mut impl Rng,
-    ) -> Option<Instance> {
+    /// Scans the instances for those that may receive a call, at none of the addresses in `tried`.
+    fn find_candidates(&self, now: BootInstant, tried: &[String]) -> Candidates {
         let mut usable = self.not_ejected(self.by_health(), now);
         if usable.is_empty() {
             usable = self.not_ejected(self.with_health(&[Health::Degraded]), now);
@@ -285,80 +327,72 @@ impl Picker {
         if !tried.is_empty() {
             usable.retain(|index| !tried.contains(&self.hosts[*index].instance.addr()));
         }
-        let candidates = self.by_zone(usable, rng);
 
-        let chosen = self.choose(&candidates, key, now, rng)?;
+        let candidate = |index: usize| {
+            let host = &self.hosts[index];
+            Candidate { index, weight: host.instance.weight, id_hash: host.id_hash }
+        };
+        let (indexes, preferred_share) = self.by_zone(usable);
+        Candidates {
+            pools: indexes.map(|indexes| Pool::new(indexes.into_iter().map(candidate).collect())),
+            preferred_share,
+            valid_until: self
+                .hosts
+                .iter()
+                .filter_map(|host| host.ejected_until)
+                .filter(|until| now < *until)
+                .min(),
+        }
+    }
+
+    /// Picks an instance, and counts the call as started. The key is used only by [`Policy::RingHash`].
+    pub fn pick(&mut self, now: BootInstant, key: &[u8], rng: &mut impl Rng) -> Option<Arc<Instance>> {
+        self.pick_untried(now, key, &[], rng)
+    }
+
+    /// Like [`Picker::pick`], but leaves out the addresses in `tried`. That takes a scan.
+    pub fn pick_untried(
+        &mut self,
+        now: BootInstant,
+        key: &[u8],
+        tried: &[String],
+        rng: &mut impl Rng,
+    ) -> Option<Arc<Instance>> {
+        let mut for_retry = (!tried.is_empty()).then(|| self.find_candidates(now, tried));
+        if self.candidates.as_ref().is_none_or(|kept| kept.valid_until.is_some_and(|until| until <= now)) {
+            self.candidates = Some(self.find_candidates(now, &[]));
+        }
+        let (candidates, clocks) = match &mut for_retry {
+            Some(candidates) => (candidates, &mut self.retry_clocks),
+            None => (self.candidates.as_mut()?, &mut self.clocks),
+        };
+
+        // If the client's zone is too small, the excess calls spill over to the other zones.
+        let spills = candidates.preferred_share < 1.0 && !rng.random_bool(candidates.preferred_share);
+        let pool = &mut candidates.pools[usize::from(spills)];
+        let chosen = match self.policy {
+            Policy::RoundRobin => pool.next_in_turn(&mut clocks[usize::from(spills)])?,
+            Policy::WeightedRandom => pool.weighted_random(rng)?,
+            Policy::P2c => {
+                let [first, second] = pool.random_pair(rng)?;
+                if self.hosts[second].load(now) < self.hosts[first].load(now) { second } else { first }
+            }
+            Policy::RingHash => pool.by_key(self.ring.as_ref()?, key)?,
+        };
         self.hosts[chosen].inflight += 1;
         Some(self.hosts[chosen].instance.clone())
     }
 
-    /// Picks one of `candidates`, which are indexes into `hosts`, by the policy. Only `RingHash` uses `key`.
-    fn choose(
-        &mut self,
-        candidates: &[usize],
-        key: &[u8],
-        now: BootInstant,
-        rng: &mut impl Rng,
-    ) -> Option<usize> {
-        let weight = |host: &InstanceStats| i64::from(host.instance.weight);
-        let total: i64 = candidates.iter().map(|index| weight(&self.hosts[*index])).sum();
-        match self.policy {
-            Policy::RoundRobin => {
-                // Smooth weighted round robin: each candidate gains its weight, and the highest loses the total.
-                for index in candidates {
-                    self.hosts[*index].current += i64::from(self.hosts[*index].instance.weight);
-                }
-                // Break ties in favor of the first candidate.
-                let best = candidates.iter().copied().rev().max_by_key(|index| self.hosts[*index].current)?;
-                self.hosts[best].current -= total;
-                Some(best)
-            }
-            Policy::WeightedRandom => {
-                let mut weight_left = rng.random_range(0..total.max(1));
-                for &index in candidates {
-                    weight_left -= weight(&self.hosts[index]);
-                    if weight_left < 0 {
-                        return Some(index);
-                    }
-                }
-                None
-            }
-            Policy::P2c => match candidates {
-                [] => None,
-                [only] => Some(*only),
-                _ => {
-                    let first = rng.random_range(0..candidates.len());
-                    // An offset from 1 makes the second differ from the first.
-                    let second = (first + rng.random_range(1..candidates.len())) % candidates.len();
-                    let first = candidates[first];
-                    let second = candidates[second];
-                    let is_second_less_loaded = self.hosts[second].load(now) < self.hosts[first].load(now);
-                    Some(if is_second_less_loaded { second } else { first })
-                }
-            },
-            Policy::RingHash => candidates.iter().copied().max_by(|a, b| {
-                let score = |index: &usize| score(key, &self.hosts[*index].instance);
-                score(a).total_cmp(&score(b))
-            }),
-        }
-    }
-
     /// Ends a call that says nothing about the instance, such as one that the caller has cancelled.
     pub fn discard(&mut self, instance: &Instance) {
-        let is_same_instance = |host: &&mut InstanceStats| {
-            host.instance.id == instance.id && host.instance.incarnation == instance.incarnation
-        };
-        if let Some(host) = self.hosts.iter_mut().find(is_same_instance) {
-            host.inflight = host.inflight.saturating_sub(1);
+        if let Some(index) = self.position_of_run(instance) {
+            self.hosts[index].inflight = self.hosts[index].inflight.saturating_sub(1);
         }
     }
 
     /// Records the end of a call to the instance. If the instance has restarted since, the result is ignored.
     pub fn done(&mut self, instance: &Instance, outcome: Outcome, latency: Duration, now: BootInstant) {
-        let is_same_instance = |host: &InstanceStats| {
-            host.instance.id == instance.id && host.instance.incarnation == instance.incarnation
-        };
-        let Some(index) = self.hosts.iter().position(is_same_instance) else { return };
+        let Some(index) = self.position_of_run(instance) else { return };
 
         let host = &mut self.hosts[index];
         host.inflight = host.inflight.saturating_sub(1);
@@ -379,6 +413,7 @@ impl Picker {
     /// Ejects a failing instance if another one can take its calls. If all fail, the cause is probably a shared one, such
     /// as their database or an overload, so all ejections end.
     fn eject_if_others_work(&mut self, index: usize, now: BootInstant) {
+        self.candidates = None;
         let eligible = [self.by_health(), self.with_health(&[Health::Degraded])].concat();
         let remaining = self.not_ejected(eligible, now);
         if remaining.iter().any(|other| !self.hosts[*other].is_failing(now)) {
@@ -417,6 +452,7 @@ impl Picker {
                 if ejections_left > 0 && is_outlier && !host.is_ejected(now) {
                     eject(host, now);
                     ejections_left -= 1;
+                    self.candidates = None;
                 }
             }
         }
@@ -427,7 +463,7 @@ impl Picker {
     }
 
     pub fn instances(&self) -> Vec<Instance> {
-        self.hosts.iter().map(|host| host.instance.clone()).collect()
+        self.hosts.iter().map(|host| Instance::clone(&host.instance)).collect()
     }
 }
 
@@ -445,20 +481,6 @@ fn eject(host: &mut InstanceStats, now: BootInstant) {
     host.failures = 0;
     let time = EJECTION_FIRST.saturating_mul(host.ejections).min(EJECTION_MAX);
     host.ejected_until = Some(now + time);
-}
-
-/// Returns an instance's rendezvous-hashing score for a key; the highest score wins. Each instance gets a share of the
-/// keys proportional to its weight, and keeps those keys when other instances leave.
-fn score(key: &[u8], instance: &Instance) -> f64 {
-    let digest = Sha256::new().chain_update(key).chain_update([0]).chain_update(&instance.id).finalize();
-    let head: [u8; 8] = digest[..8].try_into().expect("a digest is longer");
-
-    // A number from 0 to 1, with as many bits as a float holds exactly.
-    let mantissa = u64::from_be_bytes(head) >> (u64::BITS - f64::MANTISSA_DIGITS);
-    let unit = mantissa as f64 / (1_u64 << f64::MANTISSA_DIGITS) as f64;
-    // `-ln(unit) / weight` is exponentially distributed, so it is the least with a probability proportional to the
-    // weight. The score is its inverse.
-    -f64::from(instance.weight) / unit.max(f64::MIN_POSITIVE).ln()
 }
 
 #[cfg(test)]
@@ -486,7 +508,7 @@ mod tests {
         let mut rng = StdRng::seed_from_u64(1);
         (0..count)
             .filter_map(|n| engine.pick(at(0), format!("{n}").as_bytes(), &mut rng))
-            .map(|i| i.id)
+            .map(|i| i.id.clone())
             .collect()
     }
 
@@ -502,7 +524,7 @@ mod tests {
     #[test]
     fn lb_1_round_robin_spreads_picks_evenly_by_weight() {
         let mut engine = engine(Policy::RoundRobin, &[5, 1, 1, 0]);
-        assert_eq!(picks(&mut engine, 7), ["0", "0", "1", "0", "2", "0", "0"]);
+        assert_eq!(picks(&mut engine, 7), ["0", "0", "0", "1", "0", "0", "2"]);
     }
 
     #[test]
@@ -570,13 +592,47 @@ mod tests {
     }
 
     #[test]
+    fn lb_4_kept_candidates_pick_what_a_new_scan_picks() {
+        const HEALTHS: [Health; 5] =
+            [Health::Up, Health::Up, Health::Degraded, Health::Down, Health::Draining];
+        for seed in 0..30 {
+            let mut rng = StdRng::seed_from_u64(seed);
+            let mut kept = Picker::new(Policy::RingHash, "0".into());
+            let mut now = at(0);
+            for step in 0..60_u8 {
+                let instance = Instance::new("s", "h:1")
+                    .id(rng.random_range(0..12_u8).to_string())
+                    .weight(rng.random_range(0..5))
+                    .health(HEALTHS[rng.random_range(0..HEALTHS.len())])
+                    .zone(rng.random_range(0..2_u8).to_string());
+                match rng.random_range(0..6) {
+                    0 => kept.update([], &[instance]),
+                    1 => (0..5).for_each(|_| kept.done(&instance, Outcome::Failure, Duration::ZERO, now)),
+                    2 => now = now + Duration::from_secs(20),
+                    _ => kept.update([instance], &[]),
+                }
+
+                let mut scanning = Picker::new(Policy::RingHash, "0".into());
+                scanning.set(kept.instances());
+                scanning.hosts.clone_from(&kept.hosts);
+                for key in 0..4 {
+                    let pick = |picker: &mut Picker| {
+                        picker.pick(now, &[step, key], &mut StdRng::seed_from_u64(seed))
+                    };
+                    assert_eq!(pick(&mut kept), pick(&mut scanning), "seed={seed} step={step}");
+                }
+            }
+        }
+    }
+
+    #[test]
     #[cfg(feature = "config")]
     fn the_go_vectors_of_hashing_are_current() {
         use serde_json::json;
 
         let mut cases = Vec::new();
-        for weights in [[1, 1, 1], [1, 2, 5], [100, 30, 70]] {
-            let mut picker = engine(Policy::RingHash, &weights);
+        for weights in [&[1, 1, 1][..], &[1, 2, 5], &[100, 30, 70], &[u32::MAX, 1 << 31, 1], &[100; 9]] {
+            let mut picker = engine(Policy::RingHash, weights);
             let describe = |instance: &Instance| json!({"id": instance.id, "weight": instance.weight});
             let instances: Vec<_> = picker.instances().iter().map(describe).collect();
             for (key, chosen) in picks(&mut picker, 30).iter().enumerate() {
@@ -648,7 +704,8 @@ mod tests {
         assert_eq!(share(&picks(&mut engine, 20), "0"), 0);
 
         let mut rng = StdRng::seed_from_u64(1);
-        let later: Vec<_> = (0..9).filter_map(|_| engine.pick(at(30), b"", &mut rng)).map(|i| i.id).collect();
+        let later: Vec<_> =
+            (0..9).filter_map(|_| engine.pick(at(30), b"", &mut rng)).map(|i| i.id.clone()).collect();
         assert!(share(&later, "0") > 0, "the ejection ends after 30 s");
     }
 
@@ -683,7 +740,7 @@ mod tests {
         done(&mut engine, "0", Outcome::Success, Duration::ZERO, at(11));
         let mut rng = StdRng::seed_from_u64(1);
         let later: Vec<_> =
-            (0..30).filter_map(|_| engine.pick(at(12), b"", &mut rng)).map(|i| i.id).collect();
+            (0..30).filter_map(|_| engine.pick(at(12), b"", &mut rng)).map(|i| i.id.clone()).collect();
         assert_eq!(share(&later, "3"), 0);
     }
 

@@ -7,7 +7,8 @@
 //!   [drains](Registration::drain) before shutting down causes no failed calls.
 //! - The workers of one server are one instance, which stays registered while any of them lives.
 //! - Subscribers receive all changes in order. After a gap in the watch, they receive the net changes they missed.
-//! - While the store is unavailable, clients keep using the last known instances.
+//! - While the store is unavailable, clients keep using the last known instances. With a
+//!   [cache directory](Registry::cache_dir), so do those that start then.
 //! - If all instances of a service lose the store and expire, subscriptions and balancers keep them for five minutes.
 //!
 //! # Limits
@@ -21,12 +22,16 @@
 mod address;
 mod advertise;
 mod balance;
+mod cache;
+mod cache_writer;
+mod cached_view;
 mod drain_note;
 mod earlier_leases;
 mod endings;
 mod expiry;
 mod filter;
 mod group;
+mod hash_ring;
 pub(super) mod health;
 mod host_maintenance;
 mod host_rule;
@@ -37,12 +42,14 @@ mod layout;
 mod limits;
 mod neighbours;
 mod plan;
+mod pool;
 mod reason;
 mod record;
 mod record_watches;
 mod record_writer;
 mod registration;
 mod registration_task;
+mod rotation;
 mod service_view;
 #[doc(hidden)]
 pub mod spellings;
@@ -58,8 +65,6 @@ pub use group::RegistrationGroup;
 pub use group::{encode_reported, operator_health, reported_health};
 #[doc(hidden)]
 pub use host_maintenance::{HostMaintenance, MaintenanceRequest};
-#[cfg(feature = "config")]
-pub(crate) use instance::unique;
 pub use instance::{CheckStatus, Health, Instance};
 #[doc(hidden)]
 pub use layout::Layout;
@@ -81,8 +86,10 @@ pub use variables::LifecycleVariables;
 #[doc(hidden)]
 pub use worker::Worker;
 
+use std::path::PathBuf;
 use std::time::Duration;
 
+use self::cached_view::{CacheOptions, CachedView};
 use self::drain_note::DrainNote;
 use self::reason::HealthSetter;
 use self::summary::Detail;
@@ -103,6 +110,7 @@ pub struct Registry {
     layout: Layout,
     zone: String,
     filters: Vec<Filter>,
+    cache: CacheOptions,
 }
 
 /// The registry namespace of applications that name none.
@@ -125,6 +133,7 @@ impl Client {
             layout: Layout::of(&namespace.into()),
             zone: String::new(),
             filters: Vec::new(),
+            cache: CacheOptions::default(),
         }
     }
 }
@@ -157,6 +166,22 @@ impl Registry {
     /// Restricts `resolve`, `subscribe` and `balancer` to the instances that pass this filter and all earlier ones.
     pub fn matching(mut self, filter: Filter) -> Self {
         self.filters.push(filter);
+        self
+    }
+
+    /// Makes subscriptions and balancers save their instances in this directory, and start from there if the store
+    /// doesn't answer within the request timeout. Configurations and other applications may share the directory.
+    ///
+    /// To start during an outage, also create the client with [`connect_lazy`](crate::ClientBuilder::connect_lazy).
+    pub fn cache_dir(mut self, dir: impl Into<PathBuf>) -> Self {
+        self.cache.dir = Some(dir.into());
+        self
+    }
+
+    /// Sets for how long cached instances are used after they were last known to be current: from 3 seconds to 30 days,
+    /// and one hour by default.
+    pub fn cache_max_age(mut self, max_age: Duration) -> Self {
+        self.cache.max_age = Some(max_age);
         self
     }
 
@@ -292,7 +317,7 @@ impl Registry {
     pub async fn subscribe_registered(&self, service: &str) -> Result<Subscription> {
         let view = ServiceView::without_expired(&self.client, &self.layout, Some(service)).await?;
         let registry = self.clone();
-        Ok(Subscription::new(view, self.layout.clone(), move |instance| registry.accepts(instance)))
+        Ok(Subscription::new(view.into(), self.layout.clone(), move |instance| registry.accepts(instance)))
     }
 
     /// Follows the instances of all services of the namespace.
@@ -300,7 +325,7 @@ impl Registry {
     /// # Cancel safety
     /// Dropping the future has no effect.
     pub async fn subscribe_all(&self) -> Result<Subscription> {
-        let view = ServiceView::open(&self.client, &self.layout, None).await?;
+        let view = CachedView::open(&self.client, &self.layout, None, &self.cache).await?;
         let registry = self.clone();
         Ok(Subscription::new(view, self.layout.clone(), move |instance| registry.accepts(instance)))
     }
@@ -317,7 +342,7 @@ impl Registry {
         service: &str,
         filter: impl Fn(&Instance) -> bool + Send + Sync + 'static,
     ) -> Result<Subscription> {
-        let view = ServiceView::open(&self.client, &self.layout, Some(service)).await?;
+        let view = CachedView::open(&self.client, &self.layout, Some(service), &self.cache).await?;
         let registry = self.clone();
         let filter = move |instance: &Instance| registry.accepts(instance) && filter(instance);
         Ok(Subscription::new(view, self.layout.clone(), filter))

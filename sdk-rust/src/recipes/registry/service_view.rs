@@ -136,6 +136,22 @@ impl ServiceView {
         Some(instance)
     }
 
+    /// Returns how much longer an expired instance stays in use, or `None` for any other key.
+    pub(super) fn time_left(&self, key: &[u8]) -> Option<Duration> {
+        Some(self.kept.get(key)?.until.saturating_duration_since(Instant::now()))
+    }
+
+    /// Treats `records` as those of a store that this one has replaced, and keeps them for at most `limit`.
+    pub(super) fn keep_missing(&mut self, records: &[KeyValue], limit: Duration) {
+        let mut missing = self.select_missing(records);
+        missing.values_mut().for_each(|kept| kept.until = kept.until.min(Instant::now() + limit));
+        if let Some(service) = self.service.as_ref().filter(|_| !missing.is_empty()) {
+            self.neighbours =
+                Some(Neighbours::after(&self.reader.client, &self.reader.layout, service, None));
+        }
+        self.kept.extend(missing);
+    }
+
     /// Returns whether a dropped call of [`Self::next`] has left a service empty that may not stay so.
     pub fn is_undecided(&self) -> bool {
         self.undecided.is_some()

@@ -10,9 +10,9 @@ use futures_util::Stream;
 use parking_lot::Mutex;
 
 use super::balance::{Outcome, Picker, Policy};
+use super::cached_view::CachedView;
 use super::instance::Instance;
 use super::layout::Layout;
-use super::service_view::ServiceView;
 use crate::backoff::Backoff;
 use crate::clock::BootInstant;
 use crate::error::{Error, ErrorKind, Result};
@@ -47,7 +47,7 @@ pub enum ServiceEvent {
         /// if it holds the changes from a single revision.
         resync: bool,
     },
-    /// The connection to the store was lost. The last known instances stay in use.
+    /// The connection to the store was lost, or the snapshot is from the cache. The last known instances stay in use.
     Stale,
     /// The connection to the store was restored.
     Fresh,
@@ -65,7 +65,7 @@ impl std::fmt::Debug for Predicate {
 /// Follows the instances of a service, or of a whole namespace.
 #[derive(Debug)]
 pub struct Subscription {
-    view: ServiceView,
+    view: CachedView,
     layout: Layout,
     filter: Predicate,
     known: BTreeMap<Bytes, Box<Instance>>,
@@ -74,8 +74,8 @@ pub struct Subscription {
 
 impl Subscription {
     /// Decodes the records of `view`, and queues them as the first event.
-    pub(crate) fn new(
-        view: ServiceView,
+    pub(super) fn new(
+        view: CachedView,
         layout: Layout,
         filter: impl Fn(&Instance) -> bool + Send + Sync + 'static,
     ) -> Self {
@@ -87,15 +87,14 @@ impl Subscription {
             ready: VecDeque::new(),
         };
 
-        let all: Vec<KeyValue> = subscription.view.values().cloned().collect();
-        for kv in &all {
+        for kv in &subscription.view.values() {
             if let Some(instance) = subscription.read(kv) {
                 subscription.known.insert(kv.key.clone(), Box::new(instance));
             }
         }
 
         let instances = subscription.instances();
-        let revision = subscription.view.registered().revision();
+        let revision = subscription.view.revision();
         subscription.ready.push_back(ServiceEvent::Snapshot { instances, revision });
         subscription
     }
@@ -112,18 +111,18 @@ impl Subscription {
 
     /// Returns how many records were skipped: invalid ones, and those beyond the limits in `docs/reference/limits.md`.
     pub fn skipped(&self) -> u64 {
-        self.view.registered().skipped()
+        self.view.live().map_or(0, |view| view.registered().skipped())
     }
 
     /// Returns whether valid instances may be missing for lack of room.
     #[doc(hidden)]
     pub fn is_partial(&self) -> bool {
-        self.view.registered().is_partial()
+        self.view.live().is_some_and(|view| view.registered().is_partial())
     }
 
     /// Returns the revision of the store that this subscription has reached.
     pub fn revision(&self) -> i64 {
-        self.view.registered().revision()
+        self.view.revision()
     }
 
     /// Waits for the next event. The first one is [`ServiceEvent::Snapshot`].
@@ -193,6 +192,8 @@ struct Shared {
     environment_field: String,
     engine: Mutex<Picker>,
     revision: AtomicI64,
+    /// Ends the error about missing instances, after a start from the cache.
+    explanation: Mutex<String>,
     picks: PickMeter,
 }
 
@@ -233,7 +234,9 @@ async fn follow(mut subscription: Subscription, shared: Arc<Shared>) {
     let mut backoff = Backoff::default();
     let mut retry_log = RetryLog::default();
     loop {
-        match subscription.next().await {
+        let next = subscription.next().await;
+        *shared.explanation.lock() = subscription.view.explanation();
+        match next {
             Ok(event) => {
                 backoff.reset();
                 if let ServiceEvent::Delta { added, updated, removed, revision, .. } = event {
@@ -269,6 +272,7 @@ impl Balancer {
             environment_field,
             engine: Mutex::new(Picker::new(policy, zone)),
             revision: subscription.revision().into(),
+            explanation: Mutex::new(subscription.view.explanation()),
             picks: PickMeter::new(service),
         });
         shared.engine.lock().set(subscription.instances());
@@ -304,8 +308,10 @@ impl Balancer {
             None => {
                 let revision = self.shared.revision.load(Ordering::Relaxed);
                 let text = format!(
-                    "no instance available service={:?}{} last_seen_revision={revision}",
-                    self.shared.service, self.shared.environment_field
+                    "no instance available service={:?}{} last_seen_revision={revision}{}",
+                    self.shared.service,
+                    self.shared.environment_field,
+                    self.shared.explanation.lock()
                 );
                 Err(Error::new(ErrorKind::NoInstances, text))
             }
@@ -334,7 +340,7 @@ impl Balancer {
 #[derive(Debug)]
 pub struct Pick {
     shared: Arc<Shared>,
-    instance: Instance,
+    instance: Arc<Instance>,
     begun: BootInstant,
     done: bool,
 }
@@ -343,6 +349,12 @@ impl Pick {
     /// Returns the instance.
     pub fn instance(&self) -> &Instance {
         &self.instance
+    }
+
+    /// Returns the instance without copying it.
+    #[doc(hidden)]
+    pub fn shared_instance(&self) -> Arc<Instance> {
+        self.instance.clone()
     }
 
     /// Returns the `host:port` of the instance.
@@ -412,6 +424,7 @@ mod tests {
                 environment_field: String::new(),
                 engine,
                 revision: 1_i64.into(),
+                explanation: Mutex::default(),
                 picks: PickMeter::new("gw"),
             });
             let task = runtime::private().expect("threads can be started").spawn(async {});

@@ -14,8 +14,8 @@ use sha2::{Digest as _, Sha256};
 use crate::error::{Error, ErrorKind, Result};
 use crate::kv::KeyValue;
 use crate::recipes::config::formats::tree::{Changes, Items};
-use crate::recipes::config::hash::sha256_hex;
 use crate::recipes::config::rules::ReleaseState;
+use crate::recipes::hash::sha256_hex;
 
 /// Length of the digest of a value, in hexadecimal digits.
 const DIGEST_CHARS: usize = 32;

@@ -20,7 +20,7 @@ use base64::engine::general_purpose::STANDARD;
 use crate::environments;
 use crate::error::{Error, Result};
 use crate::recipes::config::formats::slots::{LITERAL_PREFIX, Scalar};
-use crate::recipes::config::hash::sha256_hex;
+use crate::recipes::hash::sha256_hex;
 
 /// The start of both kinds of ciphertext.
 const MARK: &str = "folkmoot-age";

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
 use base64::Engine as _;
@@ -10,13 +9,15 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use crate::recipes::cache_files::{self, NAME_HASH_CHARS};
+use crate::recipes::config::formats::limits::TREE_BYTES_MAX;
 use crate::recipes::config::formats::tree::Items;
-use crate::recipes::config::hash::sha256_hex;
 use crate::recipes::config::namespace::is_plain;
+use crate::recipes::hash::sha256_hex;
 
 const FORMAT: u32 = 2;
-/// Length of the hash in the name of a file, in hexadecimal digits.
-const NAME_HASH_CHARS: usize = 16;
+/// Limits the file for each namespace. It leaves room for Base64 and for ciphertexts.
+const NAMESPACE_BYTES_MAX: usize = 4 * TREE_BYTES_MAX;
 
 /// Identifies a cached configuration. Several applications may share the directory, so a cache file is used only if its
 /// namespaces and key prefix match.
@@ -76,20 +77,6 @@ struct Found {
     lists_own_endpoint: bool,
 }
 
-/// Writes the file `temporary`, readable only by this user, and renames it to `path` in the same `folder`.
-fn write_and_rename(file: &File, temporary: &Path, path: &Path, folder: &Path) -> std::io::Result<()> {
-    let mut options = fs::OpenOptions::new();
-    #[cfg(unix)]
-    std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
-    let mut out = options.write(true).create_new(true).open(temporary)?;
-    out.write_all(&serde_json::to_vec_pretty(file).expect("texts are JSON"))?;
-    out.sync_all()?;
-
-    fs::rename(temporary, path)?;
-    // Windows cannot open a directory as a file.
-    if cfg!(unix) { fs::File::open(folder)?.sync_all() } else { Ok(()) }
-}
-
 impl Content {
     fn digest(&self) -> String {
         sha256_hex(&serde_json::to_vec(self).expect("texts are JSON"))
@@ -135,28 +122,16 @@ impl Cache {
             has_passed_check: cached.has_passed_check,
         };
 
-        let folder = self.dir.join(&file.cluster_id);
-        let path = folder.join(self.file_name());
-        fs::create_dir_all(&folder)?;
-
-        // Use a unique temporary name, because several writers may share the directory.
-        let temporary = path.with_extension(format!("{}.new", crate::recipes::registry::unique()));
-        let written = write_and_rename(&file, &temporary, &path, &folder);
-        if written.is_err() {
-            // Best-effort cleanup: the temporary file might not exist, and the caller needs the original error.
-            let _ = fs::remove_file(&temporary);
-        }
-        written
+        let text = serde_json::to_vec_pretty(&file).expect("texts are JSON");
+        cache_files::write(&self.dir, cached.cluster_id, &self.file_name(), &text)
     }
 
     /// Returns the newest valid file of this configuration.
     ///
     /// If there are several files, only those that list one of this client's endpoints are considered.
     pub fn read(&self) -> Option<Cached> {
-        let name = self.file_name();
-        // The cache has one folder for each cluster id.
-        let folders = fs::read_dir(&self.dir).ok()?.flatten();
-        let mut files: Vec<_> = folders.filter_map(|folder| self.load(&folder.path().join(&name))).collect();
+        let paths = cache_files::find(&self.dir, &self.file_name()).ok()?;
+        let mut files: Vec<_> = paths.iter().filter_map(|path| self.load(path)).collect();
         if files.len() > 1 {
             files.retain(|file| file.lists_own_endpoint);
         }
@@ -168,7 +143,7 @@ impl Cache {
     /// Reads a cache file if it is valid and belongs to this configuration.
     fn load(&self, path: &Path) -> Option<Found> {
         let modified = fs::metadata(path).ok()?.modified().ok()?;
-        let bytes = fs::read(path).ok()?;
+        let bytes = cache_files::read(path, NAMESPACE_BYTES_MAX * self.namespaces.len()).ok()?;
         let File { format, cluster_id, revision, sha256, content, releases, has_passed_check } =
             serde_json::from_slice(&bytes).ok()?;
         if format != FORMAT || sha256 != content.digest() || !self.is_ours(&content) {
