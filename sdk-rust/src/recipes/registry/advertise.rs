@@ -30,6 +30,12 @@ struct Route {
     target: IpAddr,
 }
 
+impl Route {
+    fn leaves_machine(&self) -> bool {
+        self.source != self.target && !self.source.is_loopback() && !self.target.is_loopback()
+    }
+}
+
 impl Client {
     /// Returns the host under which callers reach a server of this process, or `FOLKMOOT_ADVERTISE_HOST` if that is set.
     ///
@@ -58,7 +64,7 @@ impl Client {
         let store = match listeners.as_slice() {
             // The store's place would make no difference.
             [only] if is_on_network(only) => Store::Remote(Vec::new()),
-            _ if self.is_passive() => Store::Local,
+            _ if self.is_passive() => Store::Local(Vec::new()),
             _ => self.locate_store().await?,
         };
         let hosts = host_rule::candidates(&listeners, &store).map_err(|why| refused(why, &listeners))?;
@@ -88,39 +94,38 @@ impl Client {
         let found = routes(&endpoints).await;
         if found.is_empty() && !endpoints.is_empty() {
             // The name of a store that is down may not resolve.
-            let sources = default_sources();
-            if sources.is_empty() {
+            let defaults = default_sources();
+            if defaults.is_empty() {
                 let text = "no route to the store, so the address to register is unknown; check the endpoints or \
                             set FOLKMOOT_ADVERTISE_HOST";
                 return Err(Error::new(ErrorKind::Unavailable, text).at(&endpoints.join(",")));
             }
-            return Ok(Store::Remote(sources));
+            return Ok(Store::Remote(defaults));
         }
-        if found.iter().any(|route| !route.target.is_loopback() && !route.source.is_loopback()) {
-            return Ok(Store::Remote(found.iter().map(|route| route.source).collect()));
+        if found.iter().any(Route::leaves_machine) {
+            return Ok(Store::Remote(sources(&found)));
         }
-        Ok(self.locate_members().await)
+        Ok(self.locate_members(found).await)
     }
 
-    /// Locates a store that is reached on this machine, perhaps through a proxy or a tunnel.
-    async fn locate_members(&self) -> Store {
+    /// Locates a store whose endpoints are on this machine, where they may be a proxy or a tunnel.
+    async fn locate_members(&self, mut known: Vec<Route>) -> Store {
         let members = match timeout(STEP_TIMEOUT, self.members()).await {
             Ok(Ok(members)) => members,
-            Ok(Err(error)) if !is_outage(&error) => return Store::Local,
-            _ => return Store::Unknown(default_sources()),
+            Ok(Err(error)) if !is_outage(&error) => return Store::Local(sources(&known)),
+            // A network address works for callers on this machine too.
+            _ => return Store::Local([sources(&known), default_sources()].concat()),
         };
-        // A single member with a foreign address is usually a container on this machine.
-        if members.len() <= 1 {
-            return Store::Local;
-        }
 
         let client_urls = members.iter().flat_map(|member| &member.client_urls);
         let peer_urls = members.iter().flat_map(|member| &member.peer_urls);
         let urls: Vec<String> = client_urls.chain(peer_urls).cloned().collect();
         let found = routes(&urls).await;
-        let is_remote = |route: &&Route| route.source != route.target && !route.source.is_loopback();
-        let sources: Vec<IpAddr> = found.iter().filter(is_remote).map(|route| route.source).collect();
-        if sources.is_empty() && !found.is_empty() { Store::Local } else { Store::Remote(sources) }
+        // A single member with a foreign address is usually a container on this machine.
+        let is_remote = members.len() > 1 && (found.is_empty() || found.iter().any(Route::leaves_machine));
+
+        known.extend(found);
+        if is_remote { Store::Remote(sources(&known)) } else { Store::Local(sources(&known)) }
     }
 }
 
@@ -164,6 +169,10 @@ async fn routes(urls: &[String]) -> Vec<Route> {
         targets.filter_map(|target| Some(Route { source: source_towards(target)?, target })).collect();
     routes.sort_by_key(|route| route.source.is_ipv6());
     routes
+}
+
+fn sources(routes: &[Route]) -> Vec<IpAddr> {
+    routes.iter().map(|route| route.source).collect()
 }
 
 fn default_sources() -> Vec<IpAddr> {

@@ -10,12 +10,10 @@ const LOOPBACKS: [IpAddr; 2] = [IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6
 /// Where the store is, and with it the callers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Store {
-    /// On this machine alone.
-    Local,
+    /// Not known to be on another machine. Other machines may still use it, and then reach this one at these addresses.
+    Local(Vec<IpAddr>),
     /// On a network, which this machine reaches from these addresses, the best first.
     Remote(Vec<IpAddr>),
-    /// Behind a loopback address that doesn't answer, and may be a proxy. The addresses are those of the default routes.
-    Unknown(Vec<IpAddr>),
 }
 
 /// Why no host may be advertised.
@@ -34,17 +32,14 @@ pub(super) enum Refusal {
 /// `::` may accept IPv4 too, which only a connection can show.
 pub(super) fn candidates(listening: &[IpAddr], store: &Store) -> Result<Vec<IpAddr>, Refusal> {
     let listening: Vec<IpAddr> = listening.iter().map(IpAddr::to_canonical).collect();
-    let routes = match store {
-        Store::Local => &[][..],
-        Store::Remote(routes) | Store::Unknown(routes) => routes,
-    };
+    let (Store::Local(routes) | Store::Remote(routes)) = store;
     let routes: Vec<IpAddr> = routes.iter().copied().filter(is_on_network).collect();
     let is_served = |host: &IpAddr| listening.iter().any(|listener| accepts(*listener, *host));
 
     let mut hosts: Vec<IpAddr> = routes.iter().copied().filter(is_served).collect();
     // Whoever binds one address of a machine has chosen its network.
     hosts.extend(listening.iter().copied().filter(is_on_network));
-    if !matches!(store, Store::Remote(_)) {
+    if matches!(store, Store::Local(_)) {
         hosts.extend(listening.iter().copied().filter(IpAddr::is_loopback));
         hosts.extend(LOOPBACKS.into_iter().filter(is_served));
     }
@@ -112,16 +107,17 @@ mod tests {
 
     #[test]
     fn r_24_common_servers_get_their_address_or_the_reason() {
+        let local = |routes| Store::Local(ips(routes));
         let remote = |routes| Store::Remote(ips(routes));
         for (listening, store, expected) in [
-            ("127.0.0.1", Store::Local, Ok("127.0.0.1")),
-            ("0.0.0.0", Store::Local, Ok("127.0.0.1")),
-            ("10.0.0.5", Store::Local, Ok("10.0.0.5")),
+            ("127.0.0.1", local("10.0.0.5"), Ok("127.0.0.1")),
+            ("0.0.0.0", local("127.0.0.1"), Ok("127.0.0.1")),
+            ("10.0.0.5", local(""), Ok("10.0.0.5")),
             ("0.0.0.0", remote("fd00::5 10.0.0.5"), Ok("10.0.0.5")),
             ("127.0.0.1 192.168.1.5", remote("10.0.0.5"), Ok("192.168.1.5")),
-            ("0.0.0.0", Store::Unknown(ips("10.0.0.5")), Ok("10.0.0.5")),
+            ("0.0.0.0", local("10.0.0.5"), Ok("10.0.0.5")),
             ("127.0.0.1", remote("10.0.0.5"), Err(Refusal::LocalListener)),
-            ("fe80::5", Store::Local, Err(Refusal::LocalListener)),
+            ("fe80::5", local(""), Err(Refusal::LocalListener)),
             ("0.0.0.0", remote("fd00::5"), Err(Refusal::OtherFamily)),
             ("::", remote("fe80::5"), Err(Refusal::NoRoute)),
         ] {
@@ -147,9 +143,9 @@ mod tests {
         }
 
         #[test]
-        fn r_24_any_other_store_gets_served_addresses_and_loopback_last(
+        fn r_24_a_local_store_gets_served_addresses_and_loopback_last(
             listening in listeners(),
-            store in prop_oneof![Just(Store::Local), routes().prop_map(Store::Unknown)],
+            store in routes().prop_map(Store::Local),
         ) {
             let served: Vec<IpAddr> = listening.iter().flat_map(served_by).collect();
             let link_local = ips(&LINK_LOCAL.join(" "));

@@ -1,4 +1,4 @@
-//! The environment variables with which a deployment overrides the options of a service (C-25).
+//! The environment variables with which a deployment overrides the options of a service (C-23).
 
 use std::net::Ipv6Addr;
 use std::time::Duration;
@@ -78,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn c_25_a_variable_is_parsed_or_named_in_the_error() {
+    fn c_23_a_variable_is_parsed_or_named_in_the_error() {
         assert_eq!(LifecycleVariables::parse(|_| None).unwrap(), LifecycleVariables::default());
         for (text, host) in [("web-1", "web-1"), ("127.0.0.1", "127.0.0.1"), ("::1", "::1"), ("[::1]", "::1")]
         {
