@@ -33,6 +33,11 @@ func (c *Client) Lead(
 	if work == nil {
 		return nilWork(name)
 	}
+	if c.store.IsPassive() {
+		waiting, cancel := q.limitWaitFor(ctx, "election not won")
+		defer cancel()
+		return c.standBy(waiting, name)
+	}
 	announceElection(c.store, name)
 
 	var backoff store.Backoff

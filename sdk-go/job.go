@@ -110,6 +110,9 @@ func (c *Client) Every(
 	if err := j.configure(spec, options); err != nil {
 		return err
 	}
+	if c.store.IsPassive() {
+		return c.standBy(ctx, name)
+	}
 	announceJob(c.store, name)
 
 	err := c.persist(ctx, name, &j.acceptance, func() error { return j.serve(untraced(ctx)) })

@@ -80,6 +80,15 @@ func (c *Client) pause(ctx context.Context, length time.Duration) error {
 	return store.Sleep(ctx, length)
 }
 
+// standBy is the part of a passive process in a recipe: it waits like a replica that never gets its turn (C-24).
+func (c *Client) standBy(ctx context.Context, name string) error {
+	c.store.Logger().Warn("FOLKMOOT_PASSIVE is set, so this process leaves the work to others", "name", name)
+	ctx, cancel := store.Join(ctx, c.store.Context())
+	defer cancel()
+	<-ctx.Done()
+	return store.ContextError(ctx)
+}
+
 // logEnd logs the error that ends a long-running recipe, because its goroutine often has no reader for it (C-14).
 func (c *Client) logEnd(ctx context.Context, name string, err error) {
 	if code := store.CodeOf(err); ctx.Err() == nil && code != store.Closed && code != store.InvalidArgument {

@@ -72,6 +72,10 @@ func (c *Client) Shards(
 		}
 	}
 
+	if c.store.IsPassive() {
+		return c.standBy(ctx, name)
+	}
+
 	err := c.persist(ctx, name, &s.acceptance, func() error { return s.serve(untraced(ctx)) })
 	c.logEnd(ctx, name, err)
 	s.leaving.Wait()

@@ -67,6 +67,8 @@ func (c crash) Error() string { return c.reason }
 // Registrations with the same service, id and address are the workers of one instance. It has the best health that any
 // of them reports, and stays registered until the last one ends.
 //
+// With FOLKMOOT_PASSIVE, it succeeds without writing anything.
+//
 // It fails with [folkmoot.ErrAlreadyRegistered] if another instance has the id, and with
 // [folkmoot.ErrInvalidArgument] for an address such as ":80" or "0.0.0.0:80".
 func (r Registry) Register(ctx context.Context, service, addr string, options ...Option) (*Registration, error) {
@@ -91,6 +93,11 @@ func (r Registry) Register(ctx context.Context, service, addr string, options ..
 		return nil, store.ContextError(ctx)
 	}
 
+	if r.store.IsPassive() {
+		r.store.Logger().Warn("FOLKMOOT_PASSIVE is set, so the instance is not registered", "service", service)
+		return registration.asPassive(), nil
+	}
+
 	select {
 	case err = <-r.newKeeper(registration, chosen).start():
 	case <-ctx.Done():
@@ -101,6 +108,17 @@ func (r Registry) Register(ctx context.Context, service, addr string, options ..
 		return nil, err
 	}
 	return registration, nil
+}
+
+// asPassive completes a registration that writes nothing, and ends like any other (C-24).
+func (r *Registration) asPassive() *Registration {
+	life, stop := context.WithCancelCause(r.store.Context())
+	r.stop = stop
+	context.AfterFunc(life, func() {
+		close(r.events)
+		close(r.ended)
+	})
+	return r
 }
 
 func (r Registry) settingsOf(service, addr string, options []Option) (*settings, error) {
@@ -191,6 +209,8 @@ func (r *Registration) Events(ctx context.Context) iter.Seq[RegistrationEvent] {
 //
 // It first waits up to grace for the store's confirmation, so it takes at most twice that time. It fails only if ctx
 // ends, and the instance then stays draining. Do not pass the context that the signal to stop has cancelled.
+//
+// FOLKMOOT_DRAIN_SECONDS replaces grace.
 func (r *Registration) Drain(ctx context.Context, grace time.Duration) error {
 	if r.isZero() {
 		return errNoRegistration
@@ -199,6 +219,7 @@ func (r *Registration) Drain(ctx context.Context, grace time.Duration) error {
 		return store.ErrNoContext
 	}
 	r.setByProcess(shuttingDown)
+	grace = r.store.DrainTime(grace)
 	if grace <= 0 {
 		return nil
 	}

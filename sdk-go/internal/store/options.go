@@ -68,6 +68,7 @@ type Options struct {
 
 	resolver       resolver
 	keepExpired    time.Duration
+	lifecycle      lifecycleVariables
 	passwordIsSlow bool
 }
 
@@ -112,6 +113,10 @@ func (o *Options) complete() error {
 		return Invalid("invalid FOLKMOOT_KEEP_EXPIRED_SECONDS, expected a number from 0 to %d value=%q", keepExpiredSecondsMax, keepText)
 	}
 	o.keepExpired = time.Duration(seconds) * time.Second
+
+	if err := o.lifecycle.read(); err != nil {
+		return err
+	}
 
 	if o.Etcd != nil {
 		return o.checkEtcd()

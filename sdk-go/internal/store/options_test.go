@@ -25,7 +25,8 @@ func TestC11_C12_InvalidVariablesAreRefusedWithoutRepeatingASecret(t *testing.T)
 		"ENDPOINTS=ftp://a:1", "ENDPOINTS=a:65536", "ENDPOINTS=unix://", "ENDPOINTS=dns+srv://a:1",
 		"USER=root", "PASSWORD=hunter2", "KEY=hunter2", "CACERT=hunter2", "CACERT=-----BEGIN hunter2",
 		"INSECURE_TRANSPORT=false", "INSECURE_TRANSPORT=no", "BIND_LEASES=some", "MAX_VIEW_BYTES=1",
-		"KEEP_EXPIRED_SECONDS=301", "PASSWORD_COMMAND=hunter2",
+		"KEEP_EXPIRED_SECONDS=301", "PASSWORD_COMMAND=hunter2", "PASSIVE=yes",
+		"DRAIN_SECONDS=-1", "DRAIN_SECONDS=5s", "DRAIN_SECONDS=5000", "DRAIN_SECONDS=NaN", "DRAIN_SECONDS=1e1",
 	}
 	for _, setting := range settings {
 		t.Run(setting, func(t *testing.T) {

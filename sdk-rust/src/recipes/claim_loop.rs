@@ -103,6 +103,7 @@ impl Claims {
     /// The future may be dropped and the method called again; nothing is lost.
     pub async fn claim(&mut self) -> Result<Claim> {
         let Self { client, name, source, working, .. } = self;
+        client.stand_by_if_passive(name).await?;
         // These futures are large, and would otherwise lie on the stack of each caller.
         let claimed = match source {
             Source::Group(membership) => {

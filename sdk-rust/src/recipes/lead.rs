@@ -208,6 +208,13 @@ impl Candidate {
 
     /// Waits for the leadership, also through outages. Backs off after a short leadership.
     pub async fn campaign(&mut self) -> Result<Leadership> {
+        let client = self.open.client();
+        if client.is_passive() && !self.is_etcdctl {
+            let handle = client.connections()?.handle.clone();
+            runtime::within(&handle, in_time(self.timeout, NOT_WON, client.stand_by_if_passive(&self.name)))
+                .await?;
+        }
+
         meters::announce_election(&self.name);
         if let Some(check) = &self.check {
             let handle = self.open.client().connections()?.handle.clone();

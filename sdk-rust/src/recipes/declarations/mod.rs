@@ -69,6 +69,9 @@ impl Declarations {
         for recipe in recipes {
             keys::check_name(recipe)?;
         }
+        if self.shared.client.is_passive() {
+            return Ok(());
+        }
 
         let names =
             recipes.iter().cloned().map(Name::Recipe).chain(config.map(|name| Name::Config(name.into())));

@@ -17,6 +17,7 @@ use super::reason::{HealthReport, HealthSetter};
 use super::record::Record;
 use super::record_writer::RecordWriter;
 use super::registration_task::{RegistrationTask, Stop};
+use super::variables::LifecycleVariables;
 use super::worker::Worker;
 use crate::client::Client;
 use crate::error::{Error, Result};
@@ -144,6 +145,8 @@ impl RegisterBuilder {
     /// If the store is unavailable, the call returns after the request timeout with a warning in the log. The instance
     /// is registered when the store is back, and reports [`RegistrationEvent::Reregistered`].
     ///
+    /// With `FOLKMOOT_PASSIVE`, the call succeeds without writing anything.
+    ///
     /// # Errors
     /// [`AlreadyRegistered`](crate::ErrorKind::AlreadyRegistered) if another instance has the id and the policy is
     /// [`OnConflict::Fail`]; [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if the address cannot be called,
@@ -165,6 +168,14 @@ impl RegisterBuilder {
         instance.check_new()?;
         // Fails if the namespace is invalid or read-only.
         registry.writable_prefix(&instance.service)?;
+        let grace = LifecycleVariables::read()?.drain;
+        if registry.client.is_passive() {
+            tracing::warn!(
+                service = instance.service,
+                "FOLKMOOT_PASSIVE is set, so the instance is not registered"
+            );
+            return Registration::passive(&registry.client, id, initial);
+        }
 
         let state = WorkerState {
             worker: Worker {
@@ -211,6 +222,7 @@ impl RegisterBuilder {
             .unwrap_or_else(|_| Err(Error::internal("registration task ended without a result")))?;
         Ok(Registration {
             id,
+            grace,
             health,
             written: written_receiver,
             stop,
@@ -249,6 +261,8 @@ impl std::fmt::Debug for RegisterBuilder {
 #[derive(Debug)]
 pub struct Registration {
     id: String,
+    /// Replaces the argument of [`Registration::drain`].
+    grace: Option<Duration>,
     health: Arc<watch::Sender<DesiredHealth>>,
     written: watch::Receiver<Option<Health>>,
     stop: mpsc::Sender<Stop>,
@@ -258,6 +272,33 @@ pub struct Registration {
 }
 
 impl Registration {
+    /// Returns a registration that writes nothing, and ends like any other (C-24).
+    fn passive(client: &Client, id: String, health: DesiredHealth) -> Result<Self> {
+        let connections = client.connections()?;
+        let mut closing = connections.closing();
+        let (health, wanted) = watch::channel(health);
+        let (stop, mut stopped) = mpsc::channel(1);
+        let (events, receiver) = mpsc::channel(1);
+        connections.handle.spawn(async move {
+            let _open_until_the_end = (wanted, events);
+            tokio::select! {
+                _ = stopped.recv() => {}
+                _ = closing.wait_for(|is_closed| *is_closed) => {}
+            }
+        });
+
+        Ok(Self {
+            id,
+            grace: Some(Duration::ZERO),
+            health: Arc::new(health),
+            written: watch::channel(None).1,
+            stop,
+            events: receiver,
+            handle: connections.handle.clone(),
+            pid: runtime::pid(),
+        })
+    }
+
     /// Returns the id within the service.
     pub fn id(&self) -> &str {
         &self.id
@@ -314,6 +355,8 @@ impl Registration {
     /// to `grace` for the store to confirm the new health, and then waits out the grace period. It therefore takes at
     /// most twice `grace`. An instance with several workers drains once all of them do.
     ///
+    /// `FOLKMOOT_DRAIN_SECONDS` replaces `grace`.
+    ///
     /// # Errors
     /// [`Forked`](crate::ErrorKind::Forked) in a forked child.
     ///
@@ -324,6 +367,7 @@ impl Registration {
             return Err(Error::forked());
         }
 
+        let grace = self.grace.unwrap_or(grace);
         self.set_health(HealthReport::shutting_down());
         let mut written = self.written.clone();
         runtime::within(&self.handle, async move {
