@@ -3,6 +3,7 @@
 import type { FastifyInstance } from 'fastify'
 import { kind } from './call.js'
 import { Lifecycle } from './lifecycle.js'
+import { useFrameworkLogger } from './log.js'
 
 /** Options of {@link fastifyFolkmoot}. */
 export interface FastifyFolkmootOptions {
@@ -12,7 +13,7 @@ export interface FastifyFolkmootOptions {
 /**
  * Runs a {@link Lifecycle} with the application, and exposes it as the decorator `folkmoot`. It loads the
  * configuration before later plugins, registers once the server listens, and shuts down gracefully on SIGTERM, SIGINT
- * or `app.close()`.
+ * or `app.close()`. The log goes to Fastify's logger, unless the application has set another.
  */
 export async function fastifyFolkmoot(
   app: FastifyInstance,
@@ -21,6 +22,8 @@ export async function fastifyFolkmoot(
   if (!(lifecycle instanceof Lifecycle))
     throw new TypeError(`lifecycle must be a Lifecycle; got ${kind(lifecycle)}`)
   app.decorate('folkmoot', lifecycle)
+  // If logging is off, Fastify has a stand-in without a level, which would swallow the warnings.
+  if (app.log.level !== undefined) useFrameworkLogger(app.log)
 
   const stop = new AbortController()
   let drained: Promise<void> | undefined

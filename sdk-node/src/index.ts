@@ -79,7 +79,7 @@ export {
   type WatchBatch,
   type WatchEvent,
 } from './kv.js'
-export { Lifecycle, type LifecycleOptions, type ServeOptions } from './lifecycle.js'
+export { Lifecycle, type LifecycleOptions, type RunOptions, type ServeOptions } from './lifecycle.js'
 export type { LogFields, Logger } from './log.js'
 export { type Contender, LockGuard, type LockOptions, type Mutex, type MutexOptions } from './mutex.js'
 export type {
@@ -99,6 +99,7 @@ export type {
 } from './recipes.js'
 export type {
   Balancer,
+  CacheOptions,
   FilterOptions,
   Health,
   HealthReport,

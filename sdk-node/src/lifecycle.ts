@@ -1,20 +1,24 @@
 /** The startup and shutdown of a service. */
 
-import cluster from 'node:cluster'
 import { type AddressInfo, Server } from 'node:net'
-import { setTimeout as sleep } from 'node:timers/promises'
 import { inspect } from 'node:util'
-import type { Declarations } from '../native.cjs'
+import { type Declarations, type LifecycleVariables, lifecycleVariables } from '../native.cjs'
 import { advertisedHost } from './address.js'
-import { call, kind, onAbort } from './call.js'
+import { atOnce, call, kind } from './call.js'
 import * as check from './check.js'
 import { Client } from './client.js'
 import type { ConfigOptions, ConfigReader, Parser } from './config.js'
-import type { Leadership, LeadOptions } from './election.js'
+import { Leadership, type LeadOptions } from './election.js'
+import { perform } from './held.js'
 import { GracefulServer } from './http-server.js'
-import { warn } from './log.js'
-import type { ConsumeOptions, JobOptions, Message, Tick } from './recipes.js'
+import { checkLogger, info, type Logger, useLogger, warn } from './log.js'
+import { type ConsumeOptions, type JobOptions, type Message, Tick } from './recipes.js'
 import type { NewInstance, RegisterOptions, Registration } from './registry.js'
+import { standIn } from './stand-ins.js'
+import { waitForSuccessor } from './successor.js'
+import { failStart, planStop, StopRequests, warnOfEarlyKill } from './supervisor.js'
+import { UnstartedCheck } from './unstarted.js'
+import { endsWithin, ignoreAbort, pause, TIMER_MAX_MS, whenAborted } from './waits.js'
 
 const DRAIN_DEFAULT_MS = 5000
 const GRACE_DEFAULT_MS = 20_000
@@ -26,8 +30,8 @@ const HOST_WARNING_ATTEMPT = 3
 const RELEASE_TIMEOUT_MS = 5000
 /** Time in which a connection that was accepted at the last moment can send its request. */
 const LAST_REQUEST_TIMEOUT_MS = 1000
-/** Node fires a timer with a longer delay immediately. */
-const TIMER_MAX_MS = 2 ** 31 - 1
+/** Length of a leadership in a test. */
+const TEST_TERM_MS = 100
 
 const OWN_OPTIONS = [
   'client',
@@ -38,6 +42,7 @@ const OWN_OPTIONS = [
   'configOptions',
   'drainMs',
   'graceMs',
+  'logger',
 ]
 const INSTANCE_OPTIONS = [
   'host',
@@ -53,7 +58,12 @@ const INSTANCE_OPTIONS = [
 ] as const
 const REGISTER_OPTIONS = ['ttl', 'onConflict', 'healthCheck'] as const
 
-/** Options of a {@link Lifecycle}, including those of its registration. `host` and `port` default to the server's. */
+/**
+ * Options of a {@link Lifecycle}, including those of its registration. `host` and `port` default to the server's.
+ *
+ * `FOLKMOOT_ADVERTISE_HOST`, `FOLKMOOT_ADVERTISE_PORT` and `FOLKMOOT_DRAIN_SECONDS` take precedence over the options.
+ * With `FOLKMOOT_PASSIVE=1`, the lifecycle only loads the configuration.
+ */
 export interface LifecycleOptions<T>
   extends Partial<Omit<NewInstance, 'service'>>,
     Omit<RegisterOptions, 'signal'> {
@@ -72,6 +82,8 @@ export interface LifecycleOptions<T>
   drainMs?: number | undefined
   /** Milliseconds that running jobs get to finish, and that requests get after the drain; 20,000 by default. */
   graceMs?: number | undefined
+  /** Receives a line for each step, and all other log records of this process. Fastify's logger by default. */
+  logger?: Logger | undefined
 }
 
 /** Options of {@link Lifecycle.serve}. */
@@ -83,6 +95,12 @@ export interface ServeOptions {
    * connections here. Requests may still be running.
    */
   onClosing?: (() => unknown) | undefined
+}
+
+/** Options of {@link Lifecycle.runTick} and {@link Lifecycle.runLeader}. */
+export interface RunOptions {
+  /** Becomes the work's `lostSignal`. Without it, a leadership is lost after 100 ms. */
+  signal?: AbortSignal | undefined
 }
 
 /** A declared leader or job. */
@@ -105,9 +123,14 @@ export class Lifecycle<T = unknown> implements AsyncDisposable {
   readonly #service: string
   readonly #namespace: string
   readonly #options: LifecycleOptions<T>
+  readonly #variables: LifecycleVariables
   readonly #drainMs: number
   readonly #graceMs: number
   readonly #tasks: Task[] = []
+  /** The declared work by name, for tests. */
+  readonly #leaders = new Map<string, (leadership: Leadership) => unknown>()
+  readonly #jobs = new Map<string, (tick: Tick) => unknown>()
+  readonly #unstarted: UnstartedCheck
   readonly #running = new Map<Task, Promise<void>>()
   /** Aborted when the shutdown begins. */
   readonly #stop = new AbortController()
@@ -117,6 +140,7 @@ export class Lifecycle<T = unknown> implements AsyncDisposable {
   #client: Client | undefined
   #declarations: Declarations | undefined
   #reader: ConfigReader<T> | undefined
+  #testConfig: { current: T } | undefined
   #registration: Registration | undefined
 
   // Each step runs once, however often it's called.
@@ -139,21 +163,28 @@ export class Lifecycle<T = unknown> implements AsyncDisposable {
     this.#service = check.text('service', service)
     this.#namespace = check.text('namespace', options.namespace ?? 'default')
     this.#options = options
-    this.#drainMs = check.millis('drainMs', options.drainMs ?? DRAIN_DEFAULT_MS)
+    this.#variables = readVariables()
+    const drainMs = check.millis('drainMs', options.drainMs ?? DRAIN_DEFAULT_MS)
+    this.#drainMs = this.#variables.drain == null ? drainMs : Math.round(this.#variables.drain * 1000)
     this.#graceMs = check.millis('graceMs', options.graceMs ?? GRACE_DEFAULT_MS)
     const environment = check.maybe(options.environment, (name) => check.text('environment', name))
     this.#client = environment === undefined ? options.client : options.client?.inEnvironment(environment)
+    if (options.logger !== undefined) useLogger(checkLogger(options.logger))
+    this.#unstarted = new UnstartedCheck(this.#service)
   }
 
   /** The service's client. It stays open until the last request has finished. */
   get client(): Client {
+    this.#unstarted.noteUse()
     this.#client ??= Client.create({ environment: this.#options.environment })
     return this.#client
   }
 
   /** The current configuration. Reading it sends no request. Throws if none has been loaded. */
   get config(): T {
-    if (this.#reader) return this.#reader.current
+    this.#unstarted.noteUse()
+    const source = this.#testConfig ?? this.#reader
+    if (source) return source.current
     const advice = this.#options.config
       ? 'await lifecycle.load() first'
       : 'pass a parser as the option config'
@@ -165,8 +196,14 @@ export class Lifecycle<T = unknown> implements AsyncDisposable {
    * `lostSignal` is aborted. If it returns or throws earlier, the process campaigns again after a second.
    */
   lead(name: string, work: (leadership: Leadership) => unknown, options?: Omit<LeadOptions, 'signal'>): void {
-    const run = (signal: AbortSignal) => this.client.lead(name, work, { ...options, signal })
+    check.callable('work', work)
+    const loggedWork = (leadership: Leadership) => {
+      info('became leader', { name })
+      return work(leadership)
+    }
+    const run = (signal: AbortSignal) => this.client.lead(name, loggedWork, { ...options, signal })
     this.#declare({ name, graceMs: this.#graceMs, isExclusive: true, run }, options)
+    this.#leaders.set(name, work)
   }
 
   /** Declares a job, as in {@link Client.every}. Its `graceMs` defaults to the lifecycle's. */
@@ -180,6 +217,7 @@ export class Lifecycle<T = unknown> implements AsyncDisposable {
     const run = (signal: AbortSignal) =>
       this.client.every(name, schedule, work, { ...options, graceMs, signal })
     this.#declare({ name, graceMs, isExclusive: true, run }, options)
+    this.#jobs.set(name, work)
   }
 
   /** Declares a consumer, as in {@link Client.consume}. Its `graceMs` defaults to the lifecycle's. */
@@ -199,6 +237,57 @@ export class Lifecycle<T = unknown> implements AsyncDisposable {
       )
     }
     this.#tasks.push(task)
+    this.#unstarted.noteWork()
+  }
+
+  /**
+   * For tests: parses these values, and makes them the configuration. Resolves once `onChange` has applied them.
+   * From then on, the lifecycle loads nothing and starts nothing, so it needs no store.
+   */
+  async useConfig(values: unknown): Promise<void> {
+    const { config, configOptions } = this.#options
+    if (!config) throw new TypeError('the lifecycle has no configuration; pass a parser as the option config')
+    this.#unstarted.end()
+
+    const old = (this.#testConfig ?? this.#reader)?.current
+    const current = typeof config === 'function' ? config(values) : config.parse(values)
+    this.#testConfig = { current }
+    await configOptions?.onChange?.(old, current)
+  }
+
+  /**
+   * For tests: runs a job's work once, and returns its result. The tick is for `timeMs`, or else for now. Only its
+   * `txn()` needs a store.
+   */
+  async runTick(name: string, options?: RunOptions & { timeMs?: number | undefined }): Promise<unknown> {
+    check.known('options of runTick', options, ['timeMs', 'signal'])
+    const timeMs = check.whole('timeMs', options?.timeMs ?? Date.now(), 0, Number.MAX_SAFE_INTEGER)
+    const work = declared('job', this.#jobs, name)
+    this.#unstarted.end()
+
+    const signal = options?.signal ?? this.#stop.signal
+    const tick = standIn(Tick, { timeMs, attempt: 1 }, signal, () => this.client)
+    return perform(work, tick)
+  }
+
+  /**
+   * For tests: runs a leader's work without an election, and returns its result. Work that the loss interrupts
+   * resolves too. Only the leadership's `txn()` needs a store.
+   */
+  async runLeader(name: string, options?: RunOptions): Promise<unknown> {
+    check.known('options of runLeader', options, ['signal'])
+    const work = declared('leader', this.#leaders, name)
+    this.#unstarted.end()
+
+    // The timer of `AbortSignal.timeout` wouldn't keep the test's process alive.
+    const term = new AbortController()
+    if (!options?.signal) setTimeout(() => term.abort(), TEST_TERM_MS)
+    const signal = options?.signal ?? term.signal
+    const leadership = standIn(Leadership, {}, signal, () => this.client)
+    return perform(work, leadership).catch((thrown) => {
+      // Node's timers and streams wrap the signal's reason.
+      if (!signal.aborted || ![thrown, thrown?.cause].includes(signal.reason)) throw thrown
+    })
   }
 
   /**
@@ -208,19 +297,23 @@ export class Lifecycle<T = unknown> implements AsyncDisposable {
    * registry namespace has one of the jobs or elections, or gets the same configuration by default.
    */
   load(): Promise<void> {
-    this.#loaded ??= this.#load()
+    this.#loaded ??= this.#load().catch(failStart)
     return this.#loaded
   }
 
   async #load(): Promise<void> {
+    if (this.#testConfig) return
     const { config, configNamespace = this.#service, configOptions } = this.#options
     await this.#declareNames()
     if (!config) return
     const options = { ...configOptions, signal: this.#stop.signal }
     this.#reader = await this.client.config(configNamespace).typed(config, options)
+    // The stream fails only when the lifecycle or its client closes.
+    logReleases(this.#reader, configNamespace, this.#closing.signal).catch(() => {})
   }
 
   async #declareNames(): Promise<void> {
+    if (this.#variables.passive) return
     const names = this.#tasks.filter((task) => task.isExclusive).map(({ name }) => check.text('name', name))
     // A configuration that is named explicitly is shared on purpose.
     const hasDefaultConfig = this.#options.config && this.#options.configNamespace === undefined
@@ -237,25 +330,36 @@ export class Lifecycle<T = unknown> implements AsyncDisposable {
    * unreachable, the registration is written once it's back.
    */
   start(address?: Pick<AddressInfo, 'address' | 'port'>): Promise<void> {
-    this.#started ??= ignoreAbort(this.#start(address), this.#stop.signal)
+    this.#started ??= ignoreAbort(this.#start(address), this.#stop.signal).catch(failStart)
     return this.#started
   }
 
   async #start(address: Pick<AddressInfo, 'address' | 'port'> | undefined): Promise<void> {
+    this.#unstarted.end()
+    if (this.#testConfig) return
+
     // An aborted call only checks its arguments, so a bad schedule fails the startup before any traffic arrives.
     const aborted = AbortSignal.abort()
     await Promise.all(this.#tasks.map((task) => ignoreAbort(task.run(aborted), aborted)))
     await this.load()
+    if (this.#variables.passive) {
+      info('passive, so nothing is registered and no leaders or jobs run', { service: this.#service })
+      return
+    }
+
     // Leaders and jobs may have been added after the configuration was loaded.
     await this.#declareNames()
 
-    const port = this.#options.port ?? address?.port
+    warnOfEarlyKill(this.#service, this.#drainMs, this.#graceMs)
+
+    const port = this.#variables.port ?? this.#options.port ?? address?.port
     if (port === undefined) throw new TypeError('the server has no TCP port; set the option port')
-    const host = this.#options.host ?? (await this.#findHost(address?.address))
+    const host = this.#variables.host ?? this.#options.host ?? (await this.#findHost(address?.address))
     const instance = { ...pick(this.#options, INSTANCE_OPTIONS), service: this.#service, host, port }
     const options = { ...pick(this.#options, REGISTER_OPTIONS), signal: this.#stop.signal }
     const registry = this.client.registry(this.#namespace)
     this.#registration = await registry.register(instance, options)
+    info('registered', { service: this.#service, id: this.#registration.id, host, port })
 
     for (const task of this.#tasks) this.#running.set(task, this.#keepRunning(task))
   }
@@ -270,7 +374,7 @@ export class Lifecycle<T = unknown> implements AsyncDisposable {
           'no route to the store, so the address to register is unknown; check the endpoints or set host'
         warn(message, { service: this.#service })
       }
-      await pause(this.#stop.signal)
+      await pause(RETRY_DELAY_MS, this.#stop.signal)
       this.#stop.signal.throwIfAborted()
     }
   }
@@ -283,13 +387,14 @@ export class Lifecycle<T = unknown> implements AsyncDisposable {
         const cause = thrown instanceof Error ? thrown : inspect(thrown)
         warn('leader or job failed, starting it again', { name: task.name }, cause)
       })
-      await pause(signal)
+      await pause(RETRY_DELAY_MS, signal)
     }
   }
 
   /**
    * Resigns, stops claiming ticks, and reports the instance as draining. Resolves when `drainMs` has passed and the
-   * running ticks have ended. Keep serving requests until then.
+   * running ticks have ended. Keep serving requests until then. A cluster worker first gives its replacement time to
+   * register, and the drain is shorter if PM2 wouldn't wait for it.
    */
   async drain(): Promise<void> {
     this.#drained ??= Promise.all([this.#stopTasks(), this.#drainRegistration()])
@@ -298,11 +403,30 @@ export class Lifecycle<T = unknown> implements AsyncDisposable {
 
   async #drainRegistration(): Promise<void> {
     await Promise.allSettled([this.#started])
+    const registration = this.#registration
     const { signal } = this.#closing
-    const drained = this.#registration?.drain(this.#drainMs, { signal })
-    await ignoreAbort(drained, signal).catch((thrown: Error) =>
+    if (!registration || signal.aborted) return
+
+    const { successorMs, totalMs } = planStop(this.#drainMs, this.#graceMs)
+    const deadline = performance.now() + totalMs
+    if (successorMs > 0) await this.#waitForSuccessor(registration.id, successorMs)
+
+    const remainingMs = Math.max(0, Math.floor(deadline - performance.now()))
+    const drainMs = Math.min(this.#drainMs, remainingMs)
+    info('draining', { service: this.#service, drain: drainMs / 1000 })
+    const drained = ignoreAbort(registration.drain(drainMs, { signal }), signal).catch((thrown: Error) =>
       warn('drain failed', { service: this.#service }, thrown),
     )
+    // A drain takes longer if the store is slow to confirm it.
+    await endsWithin(drained, remainingMs)
+  }
+
+  async #waitForSuccessor(id: string, timeoutMs: number): Promise<void> {
+    const waiting = new AbortController()
+    const key = `services/${this.#namespace}/${this.#service}/${id}`
+    const joined = waitForSuccessor(this.client, key, waiting.signal)
+    await endsWithin(Promise.race([joined, whenAborted(this.#closing.signal)]), timeoutMs)
+    waiting.abort()
   }
 
   #stopTasks(): Promise<unknown> {
@@ -323,6 +447,7 @@ export class Lifecycle<T = unknown> implements AsyncDisposable {
   }
 
   async #close(): Promise<void> {
+    this.#unstarted.end()
     this.#closing.abort()
     await Promise.allSettled([this.#stopTasks(), this.#started])
     await this.#registration
@@ -354,14 +479,7 @@ export class Lifecycle<T = unknown> implements AsyncDisposable {
       )
     }
 
-    let isTerminating = false
-    const terminate = () => {
-      isTerminating = true
-      this.#stop.abort()
-    }
-    // A worker may get SIGTERM from both its primary and its supervisor, but a second Ctrl-C ends the process.
-    process.on('SIGTERM', terminate).once('SIGINT', terminate)
-
+    const requests = new StopRequests(() => this.#stop.abort())
     const graceful = new GracefulServer(server)
     const stopped = Promise.race([
       whenAborted(this.#stop.signal),
@@ -370,14 +488,10 @@ export class Lifecycle<T = unknown> implements AsyncDisposable {
     ])
     const started = graceful.listening().then((address) => this.start(address))
     try {
-      await Promise.race([started, stopped])
+      await Promise.race([started, stopped]).catch(failStart)
       await stopped
     } finally {
-      await this.#shutDown(graceful, options).finally(() => {
-        process.off('SIGTERM', terminate).off('SIGINT', terminate)
-        // The channel to the primary would keep a worker alive.
-        if (isTerminating && cluster.worker?.isConnected()) cluster.worker.disconnect()
-      })
+      await this.#shutDown(graceful, options).finally(() => requests.end())
     }
   }
 
@@ -398,33 +512,32 @@ export class Lifecycle<T = unknown> implements AsyncDisposable {
   }
 }
 
-function pick<T, K extends keyof T>(from: T, keys: readonly K[]): Pick<T, K> {
-  return Object.fromEntries(keys.map((key) => [key, from[key]])) as Pick<T, K>
-}
-
-/** Waits for a call, and treats its cancellation by `signal` as a normal end. */
-async function ignoreAbort(pending: Promise<unknown> | undefined, signal: AbortSignal): Promise<void> {
+function readVariables(): LifecycleVariables {
   try {
-    await pending
+    return atOnce(lifecycleVariables)
   } catch (thrown) {
-    if (!signal.aborted || thrown !== signal.reason) throw thrown
+    return failStart(thrown)
   }
 }
 
-/** Waits before the next attempt, or until `signal` is aborted. */
-function pause(signal: AbortSignal): Promise<void> {
-  return sleep(RETRY_DELAY_MS, undefined, { signal }).catch(() => {})
+/** Returns the work that was declared under a name. */
+function declared<W>(what: string, works: Map<string, W>, name: string): W {
+  const work = works.get(name)
+  if (work) return work
+  throw new TypeError(`no such ${what} is declared name=${name} declared=${[...works.keys()].join(',')}`)
 }
 
-function whenAborted(signal: AbortSignal | undefined): Promise<void> {
-  return new Promise((resolve) => {
-    if (signal?.aborted) resolve()
-    else if (signal) onAbort(signal, resolve)
-  })
+async function logReleases<T>(
+  reader: ConfigReader<T>,
+  namespace: string,
+  signal: AbortSignal,
+): Promise<void> {
+  for await (const event of reader.watch({ ref: false, signal })) {
+    if (event.type !== 'changed') continue
+    info('applied a release', { namespace, revision: Number(event.revision), source: event.source })
+  }
 }
 
-async function endsWithin(pending: Promise<unknown>, timeoutMs: number): Promise<boolean> {
-  const timer = new AbortController()
-  const timeout = sleep(Math.min(timeoutMs, TIMER_MAX_MS), false, { signal: timer.signal })
-  return Promise.race([pending.then(() => true), timeout]).finally(() => timer.abort())
+function pick<T, K extends keyof T>(from: T, keys: readonly K[]): Pick<T, K> {
+  return Object.fromEntries(keys.map((key) => [key, from[key]])) as Pick<T, K>
 }

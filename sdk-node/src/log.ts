@@ -24,6 +24,8 @@ interface LogRecord {
   fields: LogFields
   /** The message with its fields, for a process warning. */
   line: string
+  /** The stack of the application's own error, for a process warning. */
+  detail?: string | undefined
 }
 
 /** A record of the native layer. `error` is the JSON text of an error of the client. */
@@ -34,6 +36,8 @@ const LEVELS = ['info', 'warn', 'error'] as const
 const THROWN_MAX = 64
 
 let logger: Logger | undefined
+/** The logger of the application's framework, which applies unless one was set. */
+let frameworkLogger: Logger | undefined
 /** The latest errors of work, by the text that the native layer has received for them. */
 const thrownByText = new Map<string, Error>()
 
@@ -49,14 +53,24 @@ export function useLogger(given: Logger): void {
   logger = given
 }
 
+/** @internal Passes all further records to this logger, unless the application sets one. */
+export function useFrameworkLogger(given: Logger): void {
+  frameworkLogger = given
+}
+
 /** @internal Keeps an error of work, so that the record in which the native layer logs `text` carries the object. */
 export function rememberThrown(text: string, thrown: unknown): string {
-  if (logger === undefined || !(thrown instanceof Error)) return text
+  if (!(thrown instanceof Error)) return text
   thrownByText.delete(text)
   thrownByText.set(text, thrown)
   const [oldest = text] = thrownByText.keys()
   if (thrownByText.size > THROWN_MAX) thrownByText.delete(oldest)
   return text
+}
+
+/** @internal Logs a step of the application, if there is a logger. */
+export function info(message: string, fields: LogFields): void {
+  write({ level: 'info', message, fields, line: message })
 }
 
 /** @internal Logs a warning. `code` is that of the process warning, if there is no logger. */
@@ -79,22 +93,24 @@ export function warn(
   write({ level: 'warn', message, fields: { ...fields, err }, line: `${line}: ${shown}` }, code)
 }
 
-function write({ level, message, fields, line }: LogRecord, code = 'FOLKMOOT'): void {
-  const emit = (text: string) => process.emitWarning(text, { type: 'FolkmootWarning', code })
-  if (logger === undefined) {
+function write({ level, message, fields, line, detail }: LogRecord, code = 'FOLKMOOT'): void {
+  const emit = (text: string) => process.emitWarning(text, { type: 'FolkmootWarning', code, detail })
+  const receiver = logger ?? frameworkLogger
+  if (receiver === undefined) {
     if (level !== 'info') emit(line)
     return
   }
 
   // A broken logger must neither end the process nor swallow the record.
   const send = async (to: Logger) => to[level](fields, message)
-  send(logger).catch((thrown) => emit(`${line}; the logger failed: ${inspect(thrown)}`))
+  send(receiver).catch((thrown) => emit(`${line}; the logger failed: ${inspect(thrown)}`))
 }
 
 onLog((json) => {
   const record = JSON.parse(json) as NativeRecord
   const { error: text, ...fields } = record.fields
+  const thrown = typeof text === 'string' ? thrownByText.get(text) : undefined
   if (record.error !== null) fields.err = errorOf(record.error)
-  else if (typeof text === 'string') fields.err = thrownByText.get(text) ?? new Error(text)
-  write({ ...record, fields })
+  else if (typeof text === 'string') fields.err = thrown ?? new Error(text)
+  write({ ...record, fields, detail: thrown?.stack })
 })

@@ -1,7 +1,10 @@
 // The option `logger`. It applies to the whole process, so these tests have a file of their own.
 import assert from 'node:assert/strict'
+import { once } from 'node:events'
 import { after, before, test } from 'node:test'
-import { Client, type LogFields, type Logger, UnavailableError } from 'folkmoot'
+import Fastify from 'fastify'
+import { Client, Lifecycle, type LogFields, type Logger, UnavailableError } from 'folkmoot'
+import { fastifyFolkmoot } from 'folkmoot/fastify'
 import { Store, until } from './support.js'
 
 let store: Store
@@ -27,6 +30,43 @@ async function failUntil(client: Client, error: Error, isLogged: () => boolean):
   stop.abort()
   await assert.rejects(job)
 }
+
+// These two tests come first, because a logger can't be unset.
+test('without a logger, the warning of a failed job has its stack', async (t) => {
+  const warnings: (Error & { detail?: string })[] = []
+  const listener = (warning: Error) => warnings.push(warning)
+  process.on('warning', listener)
+  t.after(() => process.off('warning', listener))
+  await using client = store.client()
+  const error = new RangeError('ink')
+
+  await failUntil(client, error, () => warnings.some(({ detail }) => detail === error.stack))
+
+  assert.match(`${warnings[0]?.message}`, /job failed/)
+})
+
+test("a lifecycle logs each step to Fastify's logger", async () => {
+  await using client = store.client()
+  await client.config('shop').set('size', 1)
+  const lifecycle = new Lifecycle('shop', { client, config: (values) => values, drainMs: 0 })
+  lifecycle.lead('shop/leader', ({ lostSignal }) => once(lostSignal, 'abort'))
+  const lines: Record<string, unknown>[] = []
+  const linesOf = (message: string) => lines.filter((line) => line['msg'] === message)
+  const stream = { write: (line: string) => lines.push(JSON.parse(line)) }
+  const app = Fastify({ logger: { stream } }).register(fastifyFolkmoot, { lifecycle })
+
+  const url = await app.listen({ host: '127.0.0.1', port: 0 })
+  await until('the election', () => linesOf('became leader').length > 0)
+  const revision = await client.config('shop').set('size', 2)
+  await until('the release', () => linesOf('applied a release').at(-1)?.['revision'] === Number(revision))
+  await app.close()
+
+  const steps = ['applied a release', 'registered', 'became leader', 'draining']
+  const counts = steps.map((step) => linesOf(step).length)
+  assert.deepEqual(counts, [2, 1, 1, 1])
+  const [{ host, port } = {}] = linesOf('registered')
+  assert.equal(`http://${host}:${port}`, url)
+})
 
 test('an outage logs its start, its end and the lost lock, with fields', async () => {
   const records: Logged[] = []

@@ -74,9 +74,9 @@ test('Fastify exits with the reason if it cannot register', LIMIT, async (t) => 
   assert.match(await errors, /RegistryError.*taken/)
 })
 
-test('cluster workers are one instance, and no request fails when one of them stops', LIMIT, async (t) => {
+test('cluster workers are one instance, which stays up when one stops and in a reload', LIMIT, async (t) => {
   const { client, run, instances } = await setUp(t)
-  const { child, exited, errors } = run('cluster.mjs')
+  const { child, exited, errors } = run('cluster.mjs', { FOLKMOOT_DRAIN_SECONDS: '2' })
   // A worker campaigns after it has registered.
   await until(
     'both workers',
@@ -85,16 +85,19 @@ test('cluster workers are one instance, and no request fails when one of them st
   const before = await instances()
   assert.equal(before.length, 1)
 
-  const leader = await client.leader('apps/catalog/indexer')
-  const pid = Number(`${leader?.value}`.split(':').at(-1))
-  process.kill(pid, 'SIGTERM')
   const callers = Array.from({ length: 4 }, () => new Agent({ keepAlive: true }))
-  await until('the exit of the worker', async () => {
-    const responses = await Promise.all(callers.map((agent) => request(`http://${before[0]?.addr}`, agent)))
-    for (const { body } of responses) assert.equal(body, 'hello')
-    assert.deepEqual(await instances(), before)
-    return !isRunning(pid)
-  })
+  // The second step replaces the only worker that is left.
+  for (const stopLeader of [(pid: number) => process.kill(pid, 'SIGTERM'), () => child.kill('SIGHUP')]) {
+    const leader = await until('a leader', () => client.leader('apps/catalog/indexer'))
+    const pid = Number(`${leader.value}`.split(':').at(-1))
+    stopLeader(pid)
+    await until('the exit of the worker', async () => {
+      const responses = await Promise.all(callers.map((agent) => request(`http://${before[0]?.addr}`, agent)))
+      for (const { body } of responses) assert.equal(body, 'hello')
+      assert.deepEqual(await instances(), before)
+      return !isRunning(pid)
+    })
+  }
   assert.deepEqual(await instances(), before)
 
   child.kill('SIGTERM')

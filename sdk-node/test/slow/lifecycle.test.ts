@@ -2,7 +2,7 @@ import assert from 'node:assert/strict'
 import { once } from 'node:events'
 import { Agent, createServer } from 'node:http'
 import { type AddressInfo, connect } from 'node:net'
-import { after, before, test } from 'node:test'
+import { after, before, type TestContext, test } from 'node:test'
 import { setTimeout as sleep } from 'node:timers/promises'
 import Fastify from 'fastify'
 import { Client, Lifecycle, type LifecycleOptions, prefix } from 'folkmoot'
@@ -32,6 +32,13 @@ after(() => client.close().finally(() => store.remove()))
 
 function lifecycleOf<T>(service: string, options?: LifecycleOptions<T>): Lifecycle<T> {
   return new Lifecycle(service, { drainMs: 0, ...options })
+}
+
+function setVariables(t: TestContext, variables: Record<string, string>): void {
+  Object.assign(process.env, variables)
+  t.after(() => {
+    for (const name of Object.keys(variables)) delete process.env[name]
+  })
 }
 
 async function instanceOf(service: string) {
@@ -239,19 +246,82 @@ test(
   },
 )
 
-test('a wildcard address is never registered, and options override the address', LIMIT, async () => {
+test('a wildcard address is never registered, and options override the address', LIMIT, async (t) => {
+  const server = createServer().listen(LOOPBACK)
+  t.after(() => server.close())
+  await once(server, 'listening')
+  const { port } = server.address() as AddressInfo
+
   for (const address of ['0.0.0.0', '::']) {
     // Such a client has no endpoints until it has looked up the name.
     await using resolving = Client.create(`dns:///${store.endpoint}`)
     await using lifecycle = lifecycleOf('wildcard', { client: resolving })
-    await lifecycle.start({ address, port: 80 })
-    assert.equal((await instanceOf('wildcard'))?.addr, '127.0.0.1:80')
+    await lifecycle.start({ address, port })
+    assert.equal((await instanceOf('wildcard'))?.addr, `127.0.0.1:${port}`)
   }
 
   await using lifecycle = lifecycleOf('mapped', { host: 'outside', port: 443, tags: ['canary'], ttl: 30 })
   await lifecycle.start(ADDRESS)
   const instance = await instanceOf('mapped')
   assert.deepEqual([instance?.addr, instance?.tags, instance?.ttl], ['outside:443', ['canary'], 30])
+})
+
+test('C-25: variables take precedence over options, and a bad one is named', LIMIT, async (t) => {
+  setVariables(t, {
+    FOLKMOOT_ADVERTISE_HOST: 'published',
+    FOLKMOOT_ADVERTISE_PORT: '8443',
+    FOLKMOOT_DRAIN_SECONDS: '0',
+  })
+  await using lifecycle = lifecycleOf('deployed', { host: 'outside', port: 443, drainMs: HOUR_MS })
+
+  await lifecycle.start(ADDRESS)
+  assert.equal((await instanceOf('deployed'))?.addr, 'published:8443')
+  await lifecycle.drain()
+
+  setVariables(t, { FOLKMOOT_DRAIN_SECONDS: '5s' })
+  assert.throws(() => lifecycleOf('deployed'), /FOLKMOOT_DRAIN_SECONDS/)
+})
+
+test('C-25: a passive service follows its configuration, and does nothing else', LIMIT, async (t) => {
+  await using owner = lifecycleOf('owner')
+  owner.lead('owner/leader', ({ lostSignal }) => once(lostSignal, 'abort'))
+  await owner.start(ADDRESS)
+  await client.config('laptop').set('greeting', 'hello')
+  await client.enqueue('laptop/mail', 'letter')
+  setVariables(t, { FOLKMOOT_PASSIVE: '1' })
+  await using lifecycle = lifecycleOf('laptop', { config: Settings, drainMs: HOUR_MS })
+  const work = new Gate()
+  for (const name of ['owner/leader', 'laptop/leader']) lifecycle.lead(name, () => work.pass())
+  lifecycle.consume('laptop/mail', () => work.pass())
+
+  await lifecycle.start(ADDRESS)
+  await client.config('laptop').set('greeting', 'hi')
+  await until('the new greeting', () => lifecycle.config.greeting === 'hi')
+
+  assert.equal(await instanceOf('laptop'), undefined)
+  assert.equal(await client.leader('laptop/leader'), undefined)
+  assert.equal(work.entries, 0)
+  await lifecycle.drain()
+})
+
+test('the transaction of a tick that a test runs goes to the store', LIMIT, async () => {
+  await using lifecycle = lifecycleOf('tested')
+  lifecycle.every('tested/job', '1h', (tick) => tick.txn().put('tested/cursor', `${tick.timeMs}`).commit())
+
+  await lifecycle.runTick('tested/job', { timeMs: 42 })
+
+  assert.equal(`${(await client.get('tested/cursor')).kv?.value}`, '42')
+})
+
+test('under PM2, the drain fits into kill_timeout, and the start says so', LIMIT, async (t) => {
+  setVariables(t, { pm_id: '0', kill_timeout: '100' })
+  await using lifecycle = lifecycleOf('hurried', { drainMs: HOUR_MS })
+
+  await lifecycle.start(ADDRESS)
+  assert.match(warnings.join(), /PM2 may kill.*set kill_timeout to 3625000/)
+
+  await lifecycle.drain()
+  await until('the drain', async () => (await instanceOf('hurried'))?.health === 'draining')
 })
 
 test('during an outage, a service can stop, or start and register later', LIMIT, async () => {
