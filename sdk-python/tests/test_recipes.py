@@ -270,6 +270,46 @@ async def test_q_6_work_that_acknowledges_early_ends_before_the_next_starts(clie
     await asyncio.wait([loop], timeout=PATIENCE)
 
 
+@pytest.mark.parametrize("kind", ["folkmoot", "etcd"])
+@pytest.mark.parametrize("operations_max", [128, 16])
+async def test_q_10_many_receivers_stay_within_the_limits_of_a_store(kind: str, operations_max: int) -> None:
+    with contextlib.closing(Store(kind, (f"--max-txn-ops={operations_max}",))) as store:
+        async with Client(store.endpoint, request_timeout=20) as client:
+            # Together, the long ids exceed the size of a request.
+            ids = [f"{number}{'x' * 20_000 * (number % 10 == 0)}" for number in range(200)]
+            await asyncio.gather(*(client.put(f"q/items/{each}", "") for each in ids))
+
+            messages = await asyncio.gather(*(client.receive("q") for _ in ids))
+            assert sorted((message.id, message.attempt) for message in messages) == sorted(
+                (each, 1) for each in ids
+            )
+
+            await asyncio.gather(*(message.ack() for message in messages))
+            assert not list(await client.get_prefix("q/"))
+
+
+def test_q_10_t_5_a_forked_child_shares_no_receiver_or_counter(store: Store, name: str) -> None:
+    script = """
+        import os, sys
+        from folkmoot.sync import Client
+
+        client = Client(sys.argv[1], namespace=sys.argv[2])
+        for value in "first", "second":
+            client.enqueue("q", value)
+        client.increment("c")
+        held = client.receive("q")
+        if os.fork() == 0:
+            del held
+            with client.receive("q") as message:
+                print(message.value.decode(), client.increment("c"), flush=True)
+            os._exit(0)
+        os.wait()
+        held.ack()
+        print(held.value.decode(), client.increment("c"))
+    """
+    assert run_script(textwrap.dedent(script), store.endpoint, name) == "second 2\nfirst 3\n"
+
+
 async def test_j_11_the_scope_of_a_client_waits_for_a_cancelled_job(store: Store, name: str) -> None:
     started = asyncio.Event()
 

@@ -9,6 +9,7 @@ use bytes::Bytes;
 
 use super::fence::FencingToken;
 use super::keys::check_name;
+use super::message_queue::Readers;
 use super::mutex::{Guard, owner_or_default};
 use super::shared_lock::LockMode;
 use super::wait_queue::{self, WITHDRAWAL_MAX, WaiterOptions};
@@ -126,6 +127,7 @@ impl Client {
         let state = self.process_state()?;
         let connections = &state.connections;
         state.spares.revoke_all();
+        connections.shared::<Readers>().stop_lingering();
 
         let cleaned_up = async { tokio::time::timeout(WITHDRAWAL_MAX, connections.cleaned_up()).await };
         // After the timeout, the keys expire with their leases.

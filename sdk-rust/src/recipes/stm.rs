@@ -1,4 +1,4 @@
-//! Software transactional memory, and counters on top of it.
+//! Software transactional memory.
 //!
 //! A body reads one revision and buffers its writes. The commit requires that no key that it has read or written has
 //! changed since. Go's `concurrency` package calls this level `SerializableSnapshot`.
@@ -13,11 +13,16 @@ use tokio::sync::OnceCell;
 
 use crate::backoff::Backoff;
 use crate::client::Client;
-use crate::error::{Error, ErrorKind, Result};
+use crate::error::{Error, Result};
 use crate::kv::{Compare, Delete, Get, Is, KeyValue, Put, Txn};
 
 const BACKOFF_FIRST: Duration = Duration::from_millis(4);
 const BACKOFF_MOST: Duration = Duration::from_millis(250);
+
+/// Returns the pauses between attempts that meet another client's writes.
+pub(super) fn conflict_backoff() -> Backoff {
+    Backoff::new(BACKOFF_FIRST, BACKOFF_MOST)
+}
 
 /// The reads and writes of one run of the body of [`Client::stm`]. Clones share them.
 #[derive(Clone, Debug)]
@@ -38,7 +43,7 @@ impl Stm {
     /// Begins the first run, for language bindings.
     #[doc(hidden)]
     pub fn begin(client: &Client) -> Self {
-        Self::new(client.clone(), Backoff::new(BACKOFF_FIRST, BACKOFF_MOST))
+        Self::new(client.clone(), conflict_backoff())
     }
 
     fn new(client: Client, backoff: Backoff) -> Self {
@@ -54,7 +59,7 @@ impl Stm {
     /// Returns the value that this run has written, or else the one at the revision of its first read.
     ///
     /// # Errors
-    /// [`Compacted`](ErrorKind::Compacted) if that revision was compacted while the body ran.
+    /// [`Compacted`](crate::ErrorKind::Compacted) if that revision was compacted while the body ran.
     pub async fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Bytes>> {
         let key = Bytes::copy_from_slice(key.as_ref());
         if let Some(value) = self.0.writes.lock().get(&key) {
@@ -134,8 +139,8 @@ impl Client {
     /// effects.
     ///
     /// # Errors
-    /// The error of `body`, or [`TooManyOps`](ErrorKind::TooManyOps) for more keys than the store allows (128 by
-    /// default); nothing is written then. [`Ambiguous`](ErrorKind::Ambiguous) if the response to the commit was lost.
+    /// The error of `body`, or [`TooManyOps`](crate::ErrorKind::TooManyOps) for more keys than the store allows (128 by
+    /// default); nothing is written then. [`Ambiguous`](crate::ErrorKind::Ambiguous) if the response to the commit was lost.
     ///
     /// # Cancel safety
     /// If the future is dropped, all writes or none are applied.
@@ -149,36 +154,5 @@ impl Client {
             let Some(next) = stm.commit().await? else { return Ok(result) };
             stm = next;
         }
-    }
-
-    /// Adds `by` to the decimal number in `key`, and returns the sum. A missing key counts as 0. Adding 0 only reads.
-    ///
-    /// # Errors
-    /// [`FailedPrecondition`](ErrorKind::FailedPrecondition) if the value or the sum is no 64-bit integer; otherwise as
-    /// for [`Client::stm`].
-    ///
-    /// # Cancel safety
-    /// If the future is dropped, the change may or may not be applied.
-    pub async fn increment(&self, key: impl AsRef<[u8]>, by: i64) -> Result<i64> {
-        let key = key.as_ref();
-        let refuse = move |why| {
-            Error::new(ErrorKind::FailedPrecondition, format!("{why} key=\"{}\" by={by}", key.escape_ascii()))
-        };
-
-        self.stm(|stm| async move {
-            let number = match stm.get(key).await? {
-                Some(text) => String::from_utf8_lossy(&text)
-                    .parse::<i64>()
-                    .map_err(|_| refuse("value is no decimal 64-bit integer"))?,
-                None => 0,
-            };
-
-            let sum = number.checked_add(by).ok_or_else(|| refuse("counter would overflow"))?;
-            if by != 0 {
-                stm.put(key, sum.to_string());
-            }
-            Ok(sum)
-        })
-        .await
     }
 }

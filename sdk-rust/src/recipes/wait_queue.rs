@@ -11,6 +11,7 @@ use bytes::Bytes;
 use tokio::sync::{OwnedMutexGuard, oneshot, watch};
 use tokio::time::Instant;
 
+use super::batcher::Batcher;
 use super::catalog;
 use super::keys::{check_name, first, key_of, prefix};
 use super::orphan_cleanup::withdraw;
@@ -135,7 +136,17 @@ impl HeldLock {
 
     /// Deletes the key in one transaction with `txn`, which is applied only while the key is held. Fails if the
     /// store still refuses that after `refusal_max`.
-    pub async fn release_with(mut self, txn: Txn, refusal_max: Duration) -> Result<TxnResponse> {
+    pub async fn release_with(self, txn: Txn, refusal_max: Duration) -> Result<TxnResponse> {
+        self.release_through(None, txn, refusal_max).await
+    }
+
+    /// As [`HeldLock::release_with`], and together with other transactions if there is a `batcher`.
+    pub async fn release_through(
+        mut self,
+        batcher: Option<&Batcher>,
+        txn: Txn,
+        refusal_max: Duration,
+    ) -> Result<TxnResponse> {
         self.last_put = None;
         let waiter = self.waiter();
         let txn = txn.when(waiter.fence()).and_then(Delete::new(waiter.key.clone()));
@@ -143,7 +154,12 @@ impl HeldLock {
         let mut backoff = Backoff::default();
         let mut retry_log = RetryLog::default();
         let response = loop {
-            let commit = || commit_with_retry(&waiter.session, &txn);
+            let commit = || async {
+                match batcher {
+                    Some(batcher) => batcher.commit(&txn).await,
+                    None => commit_with_retry(&waiter.session, &txn).await,
+                }
+            };
             match through_refusals_for(refusal_max, &waiter.session, &waiter.name, commit).await {
                 // A release without the result would make finished work run again.
                 Err(error) if error.kind() == ErrorKind::ResourceExhausted => {

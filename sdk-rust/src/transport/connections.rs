@@ -53,6 +53,8 @@ pub(crate) struct Connections {
     pub outage_log: OutageLog,
     /// Number of write attempts whose response was lost. These writes may still be applied, even after later requests.
     pub(super) lost_responses: AtomicU64,
+    /// See [`Connections::shared`].
+    shared: Mutex<http::Extensions>,
     closed: AtomicBool,
     /// Notifies background tasks when the client is closed.
     closing: watch::Sender<bool>,
@@ -98,6 +100,7 @@ impl Connections {
             seen: RevisionTracker::default(),
             outage_log: OutageLog::default(),
             lost_responses: AtomicU64::new(0),
+            shared: Mutex::default(),
             closed: AtomicBool::new(false),
             closing: watch::Sender::new(false),
             cleanups: watch::Sender::new(()),
@@ -165,6 +168,11 @@ impl Connections {
     /// call, no attempt of that call is still in flight.
     pub fn lost_responses(&self) -> u64 {
         self.lost_responses.load(Ordering::Acquire)
+    }
+
+    /// Returns the client's one value of this type in this process, through which the calls of a recipe share their work.
+    pub fn shared<T: Default + Send + Sync + 'static>(&self) -> Arc<T> {
+        self.shared.lock().get_or_insert_default::<Arc<T>>().clone()
     }
 
     /// Builds a streaming request that carries `token`. A member rejects the request if it has no leader.

@@ -4,12 +4,14 @@
 
 mod clocks;
 mod consumers;
+mod counters;
 mod declarations;
 mod leaders;
 #[cfg(feature = "opentelemetry")]
 mod metrics;
 mod observability;
 mod outages;
+mod receivers;
 mod refusals;
 mod spares;
 mod stampede;

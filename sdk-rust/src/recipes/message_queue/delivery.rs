@@ -5,10 +5,12 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 
 use super::layout::{Attempts, QueueKeys, new_id};
+use super::reader::Tenure;
 use crate::error::{Error, ErrorKind, Result};
 use crate::isolation::Permit;
 use crate::kv::{Compare, Delete, Is, Put, Txn};
 use crate::outage::is_outage;
+use crate::recipes::batcher::Batcher;
 use crate::recipes::claim::for_store;
 use crate::recipes::retry::commit_with_retry;
 use crate::recipes::time_limit::{Supervisor, TimeLimit};
@@ -25,12 +27,14 @@ pub(crate) struct Delivery {
     attempt: Box<Attempt>,
     pub supervisor: Supervisor,
     pub rejection: Rejection,
+    _tenure: Box<Tenure>,
 }
 
 impl Delivery {
     /// Starts the time limit. The permit lasts as long as the claim, so work that ignores its limit holds up no other.
     pub(super) fn start(
         receiver: &Waiter,
+        tenure: Tenure,
         attempt: Attempt,
         limit: Option<TimeLimit>,
         permit: Option<Permit>,
@@ -42,7 +46,12 @@ impl Delivery {
             stuck.give_back(HeldLock::without_gate(holder), Some(error))
         };
         let supervisor = Supervisor::start(receiver, limit, async {}, abandon);
-        Self { attempt: Box::new(attempt), supervisor, rejection: Rejection::default() }
+        Self {
+            attempt: Box::new(attempt),
+            supervisor,
+            rejection: Rejection::default(),
+            _tenure: Box::new(tenure),
+        }
     }
 
     /// Gives the message back without an error. Returns whether it was still held.
@@ -70,6 +79,7 @@ impl Delivery {
 #[derive(Clone, Debug)]
 pub(super) struct Attempt {
     pub keys: QueueKeys,
+    pub batcher: Batcher,
     pub id: Bytes,
     pub record: Attempts,
     /// Delay after this attempt.
@@ -79,18 +89,21 @@ pub(super) struct Attempt {
 impl Attempt {
     /// Removes the message, if it is still held.
     async fn acknowledge(self, held: HeldLock) -> Result<()> {
-        let Self { keys, id, .. } = &self;
+        let Self { keys, id, batcher, .. } = &self;
         let connections = held.waiter().session.connections().clone();
         let lost_before = connections.lost_responses();
 
+        // The claim of a purged message ends too.
+        let unclaim = Txn::new().when(held.waiter().fence()).and_then(Delete::new(keys.claims.key(id)));
         let remove = Txn::new()
             .when(Compare::exists(keys.items.key(id)))
             .and_then(Delete::new(keys.items.key(id)))
             .and_then(Delete::new(keys.attempts.key(id)))
-            .or_else(keys.items.get(id).count_only());
+            .or_else(keys.items.get(id).count_only())
+            .or_else(unclaim);
         // A user who may claim messages but not delete them keeps its session, so that can't end the retries.
         let refusal_max = held.waiter().session.ttl();
-        let response = held.release_with(remove, refusal_max).await?;
+        let response = held.release_through(Some(batcher), remove, refusal_max).await?;
 
         // The message is read only if the transaction failed. If it is gone after a lost response, an earlier attempt
         // of this call has most likely deleted it.
@@ -104,7 +117,7 @@ impl Attempt {
 
     /// Starts the delay anew, records the error of the work, and releases. Returns whether the message was still held.
     async fn give_back(self, mut held: HeldLock, error: Option<String>) -> Result<bool> {
-        let Self { keys, id, record, delay_ms } = self;
+        let Self { keys, id, record, delay_ms, .. } = self;
         let mut record = record.ended();
         record.due_ms = held.waiter().session.client().corrected_now_ms().saturating_add(delay_ms);
         if let Some(error) = error {

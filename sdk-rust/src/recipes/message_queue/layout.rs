@@ -21,6 +21,11 @@ impl Folder {
         kv.key.slice(self.0.len().min(kv.key.len())..)
     }
 
+    /// Returns the id if the key is in this folder. It is a copy, which doesn't keep the whole response alive.
+    pub fn owned_id(&self, kv: &KeyValue) -> Option<Bytes> {
+        kv.key.strip_prefix(self.0.as_bytes()).map(Bytes::copy_from_slice)
+    }
+
     pub fn get(&self, id: &[u8]) -> Get {
         Get::new(self.key(id))
     }

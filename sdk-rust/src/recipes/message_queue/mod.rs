@@ -5,9 +5,11 @@
 
 pub(super) mod decode;
 mod delivery;
+mod head;
 mod layout;
 mod operator;
 mod policy;
+mod reader;
 mod receiver;
 pub(super) mod state;
 
@@ -21,18 +23,21 @@ pub(crate) use self::delivery::{Delivery, Rejection};
 use self::layout::QueueKeys;
 pub use self::operator::{MessageState, MessageStatus, QueueStatus};
 use self::policy::Policy;
+pub(crate) use self::reader::Readers;
+use self::reader::Share;
 pub(crate) use self::receiver::Consumer;
 use self::receiver::Receiver;
-use super::acquire::in_private_session;
+use super::acquire::in_time;
 use super::catalog;
 use super::claim::{Claim, ClaimInfo};
 use super::claim_loop::{Claims, Source};
 use super::fence::{FencedTxn, FencingToken};
 use super::waiter::Waiter;
+use crate::backoff::Backoff;
 use crate::client::Client;
 use crate::error::{Error, ErrorKind, Result};
-use crate::outage::Acceptance;
-use crate::session::Session;
+use crate::outage::{Acceptance, RetryLog};
+use crate::runtime;
 
 const GRACE_DEFAULT: Duration = Duration::from_secs(10);
 
@@ -70,7 +75,7 @@ pub struct ConsumedMessage {
 }
 
 impl ConsumedMessage {
-    /// Returns the fencing token, which is greater than those of all earlier deliveries.
+    /// Returns the fencing token, which is greater than those of this message's earlier deliveries.
     pub fn token(&self) -> FencingToken {
         self.waiter.token()
     }
@@ -100,7 +105,7 @@ pub struct Message {
 }
 
 impl Message {
-    /// Returns the fencing token, which is greater than those of all earlier deliveries.
+    /// Returns the fencing token, which is greater than those of this message's earlier deliveries.
     pub fn token(&self) -> FencingToken {
         self.claim.token()
     }
@@ -236,14 +241,33 @@ impl Client {
     ) -> Result<Claim> {
         let keys = &QueueKeys::of(name)?;
         let policy = Policy::of(&options)?;
-        let attempt = |session: Session| async move {
-            catalog::record_queue(self, name).await;
-            session.unless_lost(Receiver { session: &session, keys, policy, consumer }.receive()).await
+        super::keys::check_name(name)?;
+        let connections = self.connections()?;
+        // Declared before the wait, so that a cancellation starts its cleanup before this is dropped.
+        let _owed = connections.owe_cleanup();
+
+        let attempt = || async {
+            let share = &Share::of(self, keys, options.ttl)?;
+            let batcher = &share.batcher().await?;
+            let receiver = Receiver { share, batcher, keys, policy, consumer };
+            batcher.session().unless_lost(receiver.receive()).await
         };
 
-        let open = self.session_with_ttl(options.ttl);
         let single_call = Acceptance::default();
         let acceptance = consumer.map_or(&single_call, |consumer| &consumer.acceptance);
-        in_private_session(open, name, acceptance, options.timeout, "no message received", attempt).await
+        let attempts = async {
+            let mut backoff = Backoff::default();
+            let mut retry_log = RetryLog::default();
+            loop {
+                match attempt().await {
+                    Err(error) if acceptance.outlasts(&error) => {
+                        retry_log.failed(name, "wait was interrupted", &error);
+                        backoff.wait_after(&error).await;
+                    }
+                    result => return result.inspect(|_| acceptance.record()),
+                }
+            }
+        };
+        runtime::within(&connections.handle, in_time(options.timeout, "no message received", attempts)).await
     }
 }

@@ -1,30 +1,24 @@
-//! Selects and claims the next message.
+//! Claims the next message.
 
-use std::collections::HashSet;
-use std::time::Duration;
+use std::sync::Arc;
 
 use bytes::Bytes;
-use futures_util::StreamExt as _;
 use tokio::sync::{oneshot, watch};
 
 use super::delivery::{Attempt, Delivery, Move, is_too_large, set_aside};
+use super::head::{Candidate, Outcome};
 use super::layout::{Attempts, QueueKeys};
 use super::policy::{Policy, Treatment};
-use crate::error::{Error, ErrorKind, Result};
-use crate::kv::{Compare, Is, Keys, Order, Put, SortBy, Txn};
+use super::reader::{Loan, Share, Tenure};
+use crate::error::{Error, Result};
+use crate::kv::{Compare, Delete, Is, Put, Txn};
 use crate::outage::Acceptance;
+use crate::recipes::batcher::Batcher;
 use crate::recipes::claim::{Claim, ClaimInfo, Kind};
-use crate::recipes::keys::prefix;
 use crate::recipes::retry::commit_with_retry;
 use crate::recipes::wait_queue::HeldLock;
 use crate::recipes::waiter::Waiter;
-use crate::session::Session;
 use crate::trace;
-
-/// New messages, and as many failed ones, that a receiver tries to claim after one read.
-const CANDIDATES: i64 = 16;
-/// The wall clock can be set, so a receiver reads it at least this often while a message is not due.
-const SLEEP_MAX_MS: i64 = 60_000;
 
 /// What a consumer keeps from one message to the next.
 #[derive(Debug, Default)]
@@ -34,27 +28,17 @@ pub(crate) struct Consumer {
     pub claims_in_flight: watch::Sender<()>,
 }
 
-/// A message that is due, and had no receiver when it was read.
-struct Candidate {
-    id: Bytes,
-    /// Revision of its arrival, or of its last attempt.
-    position: i64,
-    attempts: Attempts,
-    /// Revision of `attempts`; 0 for a new message.
-    attempts_revision: i64,
-}
-
-/// The head of a queue.
-struct Head {
-    candidates: Vec<Candidate>,
-    /// Earliest time at which a further message is due.
-    next_due_ms: Option<i64>,
-    revision: i64,
+/// A successful claim.
+struct Claimed {
+    held: HeldLock,
+    tenure: Tenure,
+    value: Bytes,
 }
 
 /// One wait for a message.
 pub(super) struct Receiver<'a> {
-    pub session: &'a Session,
+    pub share: &'a Share,
+    pub batcher: &'a Batcher,
     pub keys: &'a QueueKeys,
     pub policy: Policy,
     /// `None` for a single call.
@@ -62,43 +46,43 @@ pub(super) struct Receiver<'a> {
 }
 
 impl Receiver<'_> {
-    /// Claims the oldest message that is due and free. If there is none, waits for a change and reads the queue again.
+    /// Waits for the oldest message that is due and free, and claims it.
     pub async fn receive(self) -> Result<Claim> {
-        let mut skipped = HashSet::new();
-        'read: loop {
-            let head = self.read_head(&skipped).await?;
-            for candidate in &head.candidates {
-                match self.take(candidate).await {
-                    Ok(Some(claim)) => return Ok(claim),
-                    // Another receiver was faster, or the message is gone or became a dead letter.
-                    Ok(None) => {}
-                    // One huge key of another producer must not end all receivers.
-                    Err(error) if is_too_large(&error) => {
-                        tracing::error!(
-                            error = error.as_field(),
-                            name = self.keys.name,
-                            id_bytes = candidate.id.len(),
-                            "message is skipped"
-                        );
-                        skipped.insert(candidate.id.clone());
-                        continue 'read;
-                    }
-                    Err(error) => return Err(error),
-                }
-            }
-
-            // An idle consumer outlasts a refusal. A single call must report that it may read, but not claim (C-17).
+        // An idle consumer outlasts a refusal. A single call must report that it may read, but not claim (C-17).
+        let on_idle = || {
             if let Some(consumer) = self.consumer {
                 consumer.acceptance.record();
             }
-            self.wait_for_change(&head).await?;
+        };
+
+        loop {
+            let loan = Arc::new(self.share.next(on_idle).await?);
+            match self.take(&loan).await {
+                Ok(Some(claim)) => return Ok(claim),
+                // Another receiver was faster, or the message is gone or became a dead letter.
+                Ok(None) => {}
+                // One huge key of another producer must not end all receivers.
+                Err(error) if is_too_large(&error) => {
+                    let id_bytes = loan.message.id.len();
+                    tracing::error!(
+                        error = error.as_field(),
+                        name = self.keys.name,
+                        id_bytes,
+                        "message is skipped"
+                    );
+                    loan.record(Outcome::Skipped);
+                }
+                Err(error) => return Err(error),
+            }
         }
     }
 
     /// Claims a message, or makes it a dead letter if it has used up its attempts. Returns `None` if it was not
     /// claimed.
-    async fn take(&self, candidate: &Candidate) -> Result<Option<Claim>> {
-        let Self { session, keys, policy, consumer } = *self;
+    async fn take(&self, loan: &Arc<Loan>) -> Result<Option<Claim>> {
+        let Self { keys, policy, consumer, .. } = *self;
+        let session = self.batcher.session();
+        let candidate = &loan.message;
         let treatment = policy.treatment(&candidate.attempts, consumer.is_some());
         if treatment == Treatment::SetAside {
             let condition = self.if_untouched(candidate);
@@ -106,6 +90,7 @@ impl Receiver<'_> {
             if set_aside(session, keys, &candidate.id, &candidate.attempts, condition).await?
                 != Move::Impossible
             {
+                loan.record(Outcome::Missed);
                 return Ok(None);
             }
         }
@@ -117,7 +102,9 @@ impl Receiver<'_> {
             None => None,
         };
         let mut attempt = self.next_attempt(candidate);
-        let Some((held, value)) = self.try_claim(candidate, &attempt).await? else { return Ok(None) };
+        let Some(Claimed { held, tenure, value }) = self.try_claim(loan, &attempt).await? else {
+            return Ok(None);
+        };
 
         // After the claim, so that only one process has to wait. A crash during the wait is not this message's.
         if is_isolated {
@@ -141,74 +128,10 @@ impl Receiver<'_> {
             None => keys.store_attempts(&candidate.id, &attempt.record.clone().ended()),
         };
         let waiter = held.into_waiter();
-        let delivery = Delivery::start(&waiter, attempt, policy.time_limit, permit);
+        let delivery = Delivery::start(&waiter, tenure, attempt, policy.time_limit, permit);
         let mut claim = Claim::new(waiter, Kind::Message(delivery), info);
         claim.held.put_before_release(if_dropped);
         Ok(Some(claim))
-    }
-
-    /// Reads the oldest new messages and the failed ones that are due soonest. Leaves out claimed and `skipped` ones.
-    async fn read_head(&self, skipped: &HashSet<Bytes>) -> Result<Head> {
-        let QueueKeys { items, claims, attempts, .. } = self.keys;
-        let client = self.session.client();
-
-        let [claimed, attempted] =
-            client.get_together([claims.all().keys_only(), attempts.all().keys_only()]).await?;
-        // Claimed, skipped and attempted messages are filtered out below, so read that many more.
-        let limit = claimed.count + skipped.len() as i64 + CANDIDATES;
-        let oldest = items.all().keys_only().sort(SortBy::Mod, Order::Ascending);
-        // The JSON of the attempts begins with `due_ms`, so sorting by value sorts by that time.
-        let soonest = attempts.all().sort(SortBy::Value, Order::Ascending);
-        let [oldest, soonest] =
-            client.get_together([oldest.limit(attempted.count + limit), soonest.limit(limit)]).await?;
-
-        let claimed_ids: HashSet<_> = claimed.kvs.iter().map(|kv| claims.id(kv)).collect();
-        let attempted_ids: HashSet<_> = attempted.kvs.iter().map(|kv| attempts.id(kv)).collect();
-        let new_messages =
-            oldest.kvs.iter().filter(|kv| !attempted_ids.contains(&items.id(kv))).map(|kv| Candidate {
-                id: items.id(kv),
-                position: kv.mod_revision,
-                attempts: Attempts::default(),
-                attempts_revision: 0,
-            });
-        let failed_messages = soonest.kvs.iter().map(|kv| Candidate {
-            id: attempts.id(kv),
-            position: kv.mod_revision,
-            attempts: Attempts::parse(kv).without_claim(),
-            attempts_revision: kv.mod_revision,
-        });
-
-        let now = client.checked_now_ms(prefix(&self.keys.name).as_ref()).await?;
-        let free = new_messages
-            .chain(failed_messages)
-            .filter(|message| !claimed_ids.contains(&message.id) && !skipped.contains(&message.id));
-        let (mut candidates, not_due): (Vec<_>, Vec<_>) =
-            free.partition(|message| message.attempts.due_ms <= now);
-
-        candidates.sort_by_key(|message| message.position);
-        let next_due_ms = not_due.iter().map(|message| message.attempts.due_ms).min();
-        Ok(Head { candidates, next_due_ms, revision: claimed.header.revision })
-    }
-
-    /// Waits until the queue has changed since `head` was read, or until the next message is due. The changes that made
-    /// claims fail end this wait too.
-    async fn wait_for_change(&self, head: &Head) -> Result<()> {
-        let queue = Keys::prefix(prefix(&self.keys.name));
-        let mut changes = self.session.client().watch(queue).open_at(head.revision + 1)?;
-        let until_due = match head.next_due_ms {
-            Some(due_ms) => {
-                let now = self.session.client().corrected_now_ms();
-                let left_ms = due_ms.saturating_sub(now).clamp(0, SLEEP_MAX_MS);
-                Duration::from_millis(left_ms.unsigned_abs())
-            }
-            None => Duration::MAX,
-        };
-
-        match tokio::time::timeout(until_due, changes.next()).await {
-            // A compaction may hide a change, so it ends the wait as a change or the timeout does.
-            Ok(Some(Err(error))) if !matches!(error.kind(), ErrorKind::Compacted { .. }) => Err(error),
-            _ => Ok(()),
-        }
     }
 
     /// Starts a transaction that applies only if no other receiver has touched the message since it was read.
@@ -221,7 +144,7 @@ impl Receiver<'_> {
 
     /// Returns the attempt that a claim begins. It already has the delay, because a receiver that dies cannot store it.
     fn next_attempt(&self, candidate: &Candidate) -> Attempt {
-        let client = self.session.client();
+        let client = self.batcher.session().client();
         let earlier = &candidate.attempts;
         let now = client.corrected_now_ms();
         let delay_ms = self.policy.delay_ms(earlier.counted().saturating_add(1));
@@ -233,7 +156,13 @@ impl Receiver<'_> {
             is_isolated: false,
             ..earlier.clone()
         };
-        Attempt { keys: self.keys.clone(), id: candidate.id.clone(), record, delay_ms }
+        Attempt {
+            keys: self.keys.clone(),
+            batcher: self.batcher.clone(),
+            id: candidate.id.clone(),
+            record,
+            delay_ms,
+        }
     }
 
     /// Returns the write that takes an attempt back. The delivery keeps its number, because its work may have begun.
@@ -248,21 +177,26 @@ impl Receiver<'_> {
     ///
     /// # Cancel safety
     /// A task finishes the claim, and takes the attempt back if the future was dropped.
-    async fn try_claim(&self, candidate: &Candidate, attempt: &Attempt) -> Result<Option<(HeldLock, Bytes)>> {
-        let Self { session, keys, consumer, .. } = *self;
+    async fn try_claim(&self, loan: &Arc<Loan>, attempt: &Attempt) -> Result<Option<Claimed>> {
+        let Self { batcher, keys, consumer, .. } = *self;
+        let session = batcher.session();
+        let candidate = &loan.message;
         let id = &candidate.id;
-        let put_claim = Put::new(keys.claims.key(id), session.client().process()).lease(session.lease());
-        let writes = keys.store_attempts(id, &attempt.record).and_then(put_claim);
-        let claim = self.if_untouched(candidate).and_then(writes);
-        // The lease of the claim shows success, also that of an attempt whose response was lost.
+        let claim = self
+            .if_untouched(candidate)
+            .when(Compare::exists(keys.items.key(id)))
+            .and_then(attempt.record.put(keys.attempts.key(id)))
+            .and_then(Put::new(keys.claims.key(id), session.client().process()).lease(session.lease()));
+        // The lease of the claim shows success, also that of an attempt whose response was lost. No other receiver on
+        // this lease can have the message, because of the loan.
         let txn = Txn::new().and_then(claim).and_then(keys.claims.get(id)).and_then(keys.items.get(id));
-        let claiming =
-            commit_claim(session.clone(), keys.name.clone(), txn, self.interruption(candidate, attempt));
+        let if_dropped = self.interruption(candidate, attempt);
+        let claiming = commit_claim(batcher.clone(), keys.clone(), loan.clone(), txn, if_dropped);
 
         let in_flight = consumer.map(|consumer| consumer.claims_in_flight.subscribe());
         let (deliver, delivered) = oneshot::channel();
         session.connections().spawn_cleanup(trace::inherit(async move {
-            if let Err(Ok(Some((held, _)))) = deliver.send(claiming.await) {
+            if let Err(Ok(Some(Claimed { held, .. }))) = deliver.send(claiming.await) {
                 let _ = held.release().await;
             }
             drop(in_flight);
@@ -273,19 +207,34 @@ impl Receiver<'_> {
 
 /// Commits the transaction of [`Receiver::try_claim`]. `if_dropped` precedes the release of the claim.
 async fn commit_claim(
-    session: Session,
-    name: String,
+    batcher: Batcher,
+    keys: QueueKeys,
+    loan: Arc<Loan>,
     txn: Txn,
     if_dropped: Txn,
-) -> Result<Option<(HeldLock, Bytes)>> {
-    let response = commit_with_retry(&session, &txn).await?;
+) -> Result<Option<Claimed>> {
+    let session = batcher.session();
+    let response = batcher.commit(&txn).await?;
 
     // Operation 0 is the nested claim, 1 reads the claim's key, and 2 the message.
     let key_read_by = |operation| response.get(operation)?.first();
-    let Some(claim) = key_read_by(1).filter(|claim| claim.lease == session.lease()) else { return Ok(None) };
-    let Some(item) = key_read_by(2) else { return Ok(None) };
+    let item = key_read_by(2);
+    let Some(claim) = key_read_by(1).filter(|claim| claim.lease == session.lease()) else {
+        // Another client may have removed the message, and left its attempts.
+        let id = &loan.message.id;
+        if item.is_none() && loan.message.attempts_revision != 0 {
+            let is_gone = Compare::absent(keys.items.key(id));
+            batcher.commit(&Txn::new().when(is_gone).and_then(Delete::new(keys.attempts.key(id)))).await?;
+        }
+        loan.record(Outcome::Missed);
+        return Ok(None);
+    };
 
-    let mut held = HeldLock::without_gate(Waiter::of(&session, &name, claim));
+    // The response has the messages of other receivers too, which a slice of it would keep in memory.
+    let holder = Waiter::of(session, &keys.name, &claim.detached());
+    let tenure = loan.claimed_by(&holder);
+    let mut held = HeldLock::without_gate(holder);
     held.put_before_release(if_dropped);
-    Ok(Some((held, item.value.clone())))
+    // Without its message, the claim is dropped, which releases it.
+    Ok(item.map(|item| Claimed { held, tenure, value: Bytes::copy_from_slice(&item.value) }))
 }
