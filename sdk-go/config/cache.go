@@ -7,22 +7,19 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"runtime"
 	"slices"
 	"strconv"
 	"strings"
 	"time"
 
+	"github.com/folkmoot/folkmoot/sdk-go/internal/cachefiles"
 	"github.com/folkmoot/folkmoot/sdk-go/internal/items"
 )
 
 const (
-	cacheFormat   = 2
-	nameHashChars = 16
+	cacheFormat = 2
 	// cacheBytesMax limits the file for each namespace. It leaves room for Base64 and for ciphertexts.
 	cacheBytesMax = 4 * items.TreeBytesMax
-	// folderMode lets programs of several users share a cache. Only its owner can read a file.
-	folderMode = 0o777
 )
 
 var errDamagedCache = errors.New("file is truncated, damaged or in another format")
@@ -73,7 +70,7 @@ func (c *diskCache) fileName() string {
 	for _, profile := range c.profiles {
 		selection += "\x00" + profile
 	}
-	return name + "@" + hashHex([]byte(selection))[:nameHashChars] + ".json"
+	return name + "@" + hashHex([]byte(selection))[:cachefiles.NameHashChars] + ".json"
 }
 
 func (c *diskCache) write(entry *cached) error {
@@ -94,37 +91,7 @@ func (c *diskCache) write(entry *cached) error {
 		}
 	}
 	file.SHA256 = hashHex(encode(file.Content))
-	return replaceFile(filepath.Join(c.dir, file.ClusterID), c.fileName(), encode(file))
-}
-
-// replaceFile writes a file atomically and durably, readable only by this user.
-func replaceFile(folder, name string, content []byte) error {
-	if err := os.MkdirAll(folder, folderMode); err != nil {
-		return err
-	}
-	temporary, err := os.CreateTemp(folder, name+".*.new")
-	if err != nil {
-		return err
-	}
-	defer os.Remove(temporary.Name())
-
-	_, err = temporary.Write(content)
-	if err := errors.Join(err, temporary.Sync(), temporary.Close()); err != nil {
-		return err
-	}
-	if err := os.Rename(temporary.Name(), filepath.Join(folder, name)); err != nil {
-		return err
-	}
-
-	// Windows cannot sync a directory.
-	if runtime.GOOS == "windows" {
-		return nil
-	}
-	directory, err := os.Open(folder)
-	if err != nil {
-		return err
-	}
-	return errors.Join(directory.Sync(), directory.Close())
+	return cachefiles.Replace(filepath.Join(c.dir, file.ClusterID), c.fileName(), encode(file))
 }
 
 // foundFile is a valid file of this configuration.
@@ -148,9 +115,8 @@ func (c *diskCache) read() *cached {
 
 // loadAll returns the valid files of all clusters, and the fault of an unusable one.
 func (c *diskCache) loadAll() (files []*foundFile, fault error) {
-	folders, _ := os.ReadDir(c.dir) // The next write reports an unusable directory.
-	for _, folder := range folders {
-		path := filepath.Join(c.dir, folder.Name(), c.fileName())
+	paths, _ := cachefiles.Find(c.dir, c.fileName()) // The next write reports an unusable directory.
+	for _, path := range paths {
 		if file, err := c.load(path); err != nil {
 			fault = fmt.Errorf("cache cannot be used: %w file=%q", err, path)
 		} else if file != nil {
@@ -167,7 +133,7 @@ func (c *diskCache) load(path string) (*foundFile, error) {
 		return nil, nil
 	}
 	var file cacheFile
-	text, err := readRegularFile(path, cacheBytesMax*int64(len(c.namespaces)))
+	text, err := cachefiles.ReadRegular(path, cacheBytesMax*int64(len(c.namespaces)))
 	if err != nil {
 		return nil, err
 	}

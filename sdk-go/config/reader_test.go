@@ -18,6 +18,7 @@ import (
 	"go.opentelemetry.io/otel/sdk/metric/metricdata"
 
 	folkmoot "github.com/folkmoot/folkmoot/sdk-go"
+	"github.com/folkmoot/folkmoot/sdk-go/internal/cachefiles"
 	"github.com/folkmoot/folkmoot/sdk-go/internal/store"
 )
 
@@ -484,7 +485,7 @@ func TestCF4_ANamespaceThatOutgrowsItsViewIsRejectedAndFollowedAgain(t *testing.
 func TestCF6_AFailedStartNamesATruncatedCache(t *testing.T) {
 	w := newWorld(t)
 	dir := t.TempDir()
-	must(t, replaceFile(filepath.Join(dir, "1"), "shop.json", []byte(`{"format":`)))
+	must(t, cachefiles.Replace(filepath.Join(dir, "1"), "shop.json", []byte(`{"format":`)))
 	w.member.Stop()
 	_, err := w.tryWatch("a", WithCacheDir(dir), WithInitialTimeout(pollInterval))
 	failsWith(t, err, folkmoot.ErrUnavailable, "cache cannot be used: file is truncated")

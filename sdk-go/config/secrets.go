@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"io"
 	"maps"
-	"os"
 	"regexp"
 	"slices"
 	"strings"
@@ -15,6 +14,7 @@ import (
 
 	"filippo.io/age"
 
+	"github.com/folkmoot/folkmoot/sdk-go/internal/cachefiles"
 	"github.com/folkmoot/folkmoot/sdk-go/internal/environments"
 	"github.com/folkmoot/folkmoot/sdk-go/internal/items"
 	"github.com/folkmoot/folkmoot/sdk-go/internal/redaction"
@@ -149,7 +149,7 @@ func readKeys(file string) ([]age.Identity, error) {
 		return nil, errors.New("name of the key file is a private key, write the key to a file and pass its path")
 	}
 
-	text, err := readRegularFile(file, keyFileBytesMax)
+	text, err := cachefiles.ReadRegular(file, keyFileBytesMax)
 	if err == nil {
 		text, err = textfile.Decode(text)
 	}
@@ -185,18 +185,6 @@ func parseKeys(text string) ([]age.Identity, error) {
 
 // keyFileDigest changes with the content of the file. An unreadable file counts as empty.
 func keyFileDigest(file string) string {
-	content, _ := readRegularFile(file, keyFileBytesMax)
+	content, _ := cachefiles.ReadRegular(file, keyFileBytesMax)
 	return digest(content)
-}
-
-// readRegularFile refuses a pipe or a device, which could block the reader for ever.
-func readRegularFile(path string, bytesMax int64) ([]byte, error) {
-	info, err := os.Stat(path)
-	if err != nil {
-		return nil, err
-	}
-	if !info.Mode().IsRegular() || info.Size() > bytesMax {
-		return nil, fmt.Errorf("expected a regular file of at most %d bytes", bytesMax)
-	}
-	return os.ReadFile(path)
 }

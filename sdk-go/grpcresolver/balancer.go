@@ -62,7 +62,9 @@ func (b *loadBalancer) UpdateState(state balancer.State) {
 		for _, child := range endpointsharding.ChildStatesFromPicker(state.Picker) {
 			connections[child.Endpoint.Addresses[0].Addr] = child.State
 		}
-		state.Picker = &picker{source: *source, connections: connections}
+		p := &picker{source: *source, connections: connections}
+		p.ranking = source.instances.Ranked(p.rank)
+		state.Picker = p
 	}
 	b.ClientConn.UpdateState(state)
 }
@@ -71,6 +73,8 @@ type picker struct {
 	source
 	// connections are keyed by address. That of a new instance is missing until the next picker.
 	connections map[string]balancer.State
+	// ranking prefers the best connections.
+	ranking *registry.Ranking
 }
 
 // The ranks of connections, best first.
@@ -93,7 +97,7 @@ func (p *picker) rank(addr string) int {
 }
 
 func (p *picker) Pick(info balancer.PickInfo) (balancer.PickResult, error) {
-	pick, err := p.instances.PickRanked(info.Ctx, p.rank)
+	pick, err := p.ranking.Pick(info.Ctx)
 	if errors.Is(err, store.Closed) {
 		// Only a status also ends a call with WaitForReady.
 		err = status.Error(codes.Unavailable, err.Error())

@@ -3,7 +3,8 @@
 //
 // The resolver selects its own load balancer, which follows the rules of [registry.Balancer] on health, weights,
 // drains, zones and failures. Open calls to a draining instance continue. A connection can be created while the store
-// is unreachable, and keeps the last known instances during an outage.
+// is unreachable, and keeps the last known instances during an outage. With [registry.Registry.WithCacheDir], a new
+// connection can make calls then too.
 //
 // With TLS, the certificate of an instance must cover the name of the service, or the name in grpc.WithAuthority.
 package grpcresolver

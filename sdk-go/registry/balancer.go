@@ -38,6 +38,8 @@ type Balancer struct {
 	revision int64
 	// unread is the reason why the instances have never been read, or nil.
 	unread error
+	// explanation ends the error about missing instances, after a start from the cache.
+	explanation string
 	// changed is closed and replaced at each change.
 	changed chan struct{}
 }
@@ -50,16 +52,26 @@ func (r Registry) Balancer(ctx context.Context, service string, policy Policy) (
 	if policy < RoundRobin || policy > RingHash {
 		return nil, invalid("unknown policy, use RoundRobin, WeightedRandom, P2C or RingHash policy=%d", policy)
 	}
-	subscription, err := r.Subscribe(ctx, service)
+	if err := r.checkService(service); err != nil {
+		return nil, err
+	}
+	view, err := r.newCachedView(service)
+	if err != nil {
+		return nil, err
+	}
+
+	records, err := view.open(ctx)
 	var unread error
 	if store.IsTransient(err) && r.store.IsLazy() && ctx.Err() != context.Canceled {
 		r.store.Logger().Warn("instances not read yet, retrying in the background", "service", service, "error", err)
 		unread = store.Errorf(store.Unavailable, "store has not responded yet, so no instance is known service=%q", service)
-		view := r.store.UnreadView(r.layout.serviceKeys(service), r.layout.selection())
-		subscription = r.follow(r.newView(service, view), nil)
+		view.startUnread()
 	} else if err != nil {
+		view.end(err)
 		return nil, err
 	}
+
+	subscription := r.follow(view, records)
 	// The snapshot needs no request, and ctx may have expired.
 	snapshot, err := subscription.Next(context.WithoutCancel(ctx))
 	if err != nil {
@@ -78,6 +90,7 @@ func (r Registry) Balancer(ctx context.Context, service string, policy Policy) (
 	}
 	b.apply(snapshot)
 	b.unread = unread
+	b.explain(nil)
 	r.store.Count(picksMetric, service, outcomePicked, 0)
 	r.store.Count(picksMetric, service, outcomeNoInstance, 0)
 
@@ -99,20 +112,24 @@ func (b *Balancer) follow(ctx context.Context) {
 		case err != nil:
 			// The cause may end, as an excess of records can. Without a retry, calls would go to dead instances for ever.
 			retryLog.Failed(b.store.Logger(), b.service, "service subscription failed", err)
-			b.explainUnread(err)
+			b.explain(err)
 			_ = backoff.Wait(ctx)
 		case event.Kind == Delta || event.Kind == Fresh:
 			backoff.Reset()
 			retryLog.Succeeded()
+			b.explain(nil)
 			b.apply(event)
 		}
 	}
 }
 
-func (b *Balancer) explainUnread(err error) {
+// explain updates the reasons for a pick without an instance. err may be nil.
+func (b *Balancer) explain(err error) {
+	explanation := b.subscription.explanation()
 	b.mutex.Lock()
 	defer b.mutex.Unlock()
-	if b.unread != nil {
+	b.explanation = explanation
+	if b.unread != nil && err != nil {
 		b.unread = err
 	}
 }
@@ -153,8 +170,36 @@ func (b *Balancer) Pick(ctx context.Context) (*Pick, error) {
 }
 
 // PickRanked is like [Balancer.Pick], among the usable instances whose address has the lowest rank. A transport uses
-// it to prefer connected instances, or those that it has not tried yet. rank must not block or call the balancer.
+// it to prefer the instances that it has not tried yet. rank must not block or call the balancer.
+//
+// It calls rank for each instance. If many picks have the same ranks, use [Balancer.Ranked].
 func (b *Balancer) PickRanked(ctx context.Context, rank func(addr string) int) (*Pick, error) {
+	return b.pick(ctx, func(key string, now time.Time) *host { return b.picker.pick(key, rank, now) })
+}
+
+// Ranking picks like [Balancer.PickRanked], but asks for the ranks again only after the instances or their exclusions
+// have changed. It is safe for concurrent use.
+type Ranking struct {
+	balancer *Balancer
+	kept     candidates
+}
+
+// Ranked returns a ranking. A transport makes a new one when its ranks change, such as with a new connection.
+func (b *Balancer) Ranked(rank func(addr string) int) *Ranking {
+	return &Ranking{balancer: b, kept: candidates{rank: rank}}
+}
+
+// Pick is like [Balancer.Pick], among the usable instances whose address has the lowest rank.
+func (r *Ranking) Pick(ctx context.Context) (*Pick, error) {
+	if r == nil {
+		return nil, invalid("ranking is missing, create one with Balancer.Ranked")
+	}
+	b := r.balancer
+	return b.pick(ctx, func(key string, now time.Time) *host { return b.picker.pickAmong(&r.kept, key, now) })
+}
+
+// pick calls choose under the lock.
+func (b *Balancer) pick(ctx context.Context, choose func(key string, now time.Time) *host) (*Pick, error) {
 	if b.isZero() {
 		return nil, invalid("balancer is missing, create one with Registry.Balancer")
 	}
@@ -169,7 +214,7 @@ func (b *Balancer) PickRanked(ctx context.Context, rank func(addr string) int) (
 	b.mutex.Lock()
 	defer b.mutex.Unlock()
 	now := time.Now()
-	chosen := b.picker.pick(key, rank, now)
+	chosen := choose(key, now)
 	if chosen == nil {
 		b.store.Count(picksMetric, b.service, outcomeNoInstance, 1)
 		return nil, cmp.Or(b.unread, b.noInstances())
@@ -183,8 +228,8 @@ func (b *Balancer) noInstances() error {
 	if b.portName != "" {
 		wanted += fmt.Sprintf(" port=%q", b.portName)
 	}
-	return store.Errorf(store.NoInstances, "no instance available %s%s last_seen_revision=%d",
-		wanted, b.store.EnvironmentField(), b.revision)
+	return store.Errorf(store.NoInstances, "no instance available %s%s last_seen_revision=%d%s",
+		wanted, b.store.EnvironmentField(), b.revision, b.explanation)
 }
 
 // Service returns the name of the service.

@@ -1,9 +1,6 @@
 package registry
 
 import (
-	"crypto/sha256"
-	"encoding/binary"
-	"math"
 	"math/rand/v2"
 	"slices"
 	"strings"
@@ -41,8 +38,30 @@ type picker struct {
 	// hosts are sorted by id, so that a round does not depend on the order of the registrations.
 	hosts     []*host
 	windowEnd time.Time
+	// version counts the changes of hosts and of their ejections.
+	version  uint64
+	unranked candidates
+	// ring has all hosts if the policy needs that.
+	ring hashRing
+	// The last turn of the round robin in each pool. Ranked picks have their own, so that retries skip nobody's turn.
+	lastTurns       [2]tick
+	lastRankedTurns [2]tick
 	// exclusions wait for the balancer, which logs them outside of its lock.
 	exclusions []exclusion
+}
+
+// candidates are the instances among which the policy picks. They are kept until an instance changes, or an ejection
+// begins or ends, so a pick scans nothing.
+type candidates struct {
+	// rank may be nil. It must not change its answers.
+	rank    func(addr string) int
+	version uint64
+	// validUntil is the end of the next ejection, or zero.
+	validUntil time.Time
+	// pools has the preferred instances, and those of the other zones if the client's zone is too small.
+	pools [2]pool
+	// preferredShare is the part of the calls that goes to the first pool.
+	preferredShare float64
 }
 
 func (p *picker) find(id string) (index int, exists bool) {
@@ -53,43 +72,98 @@ func (p *picker) find(id string) (index int, exists bool) {
 
 // put adds or updates an instance. It keeps its statistics, unless it has restarted.
 func (p *picker) put(instance Instance) {
+	p.version++
 	at, exists := p.find(instance.ID)
+	var oldWeight uint32
+	if exists {
+		oldWeight = p.hosts[at].instance.Weight
+	}
+
 	switch {
 	case !exists:
-		p.hosts = slices.Insert(p.hosts, at, &host{})
+		p.hosts = slices.Insert(p.hosts, at, &host{idHash: hashOf(instance.ID)})
 	case p.hosts[at].instance.Incarnation != instance.Incarnation:
-		p.hosts[at] = &host{}
+		p.hosts[at] = &host{idHash: p.hosts[at].idHash}
 	}
 	p.hosts[at].instance = &instance
 	p.hosts[at].addr = instance.Addr()
+	p.reweigh(p.hosts[at], oldWeight, instance.Weight)
 }
 
 func (p *picker) remove(id string) {
 	if at, exists := p.find(id); exists {
+		p.version++
+		p.reweigh(p.hosts[at], p.hosts[at].instance.Weight, 0)
 		p.hosts = slices.Delete(p.hosts, at, at+1)
 	}
 }
 
-// pick counts a call as started. It returns nil if no instance is usable. rank may be nil.
+func (p *picker) reweigh(h *host, from, to uint32) {
+	if p.policy == RingHash && from != to {
+		p.ring.remove(h.idHash, from)
+		p.ring.insert(h.idHash, to)
+	}
+}
+
+// pick counts a call as started. It returns nil if no instance is usable. rank may be nil, and otherwise costs a scan.
 func (p *picker) pick(key string, rank func(addr string) int, now time.Time) *host {
-	candidates := p.usable()
-	if len(candidates) == 0 {
+	if rank != nil {
+		return p.pickAmong(&candidates{rank: rank}, key, now)
+	}
+	return p.pickAmong(&p.unranked, key, now)
+}
+
+// pickAmong is like pick, and first updates the candidates if they are outdated.
+func (p *picker) pickAmong(c *candidates, key string, now time.Time) *host {
+	if c.version != p.version || (!c.validUntil.IsZero() && !now.Before(c.validUntil)) {
+		*c = candidates{rank: c.rank, version: p.version, validUntil: p.nextReturn(now)}
+		c.pools, c.preferredShare = p.byZone(p.admitted(c.rank, now))
+	}
+	if len(c.pools[0].hosts) == 0 {
 		return nil
 	}
-	if len(notEjected(candidates, now)) == 0 {
-		candidates = append(candidates, notEjected(p.withHealth(Degraded), now)...)
-	}
-	if rank != nil {
-		candidates = lowest(candidates, func(h *host) int { return rank(h.addr) })
-	}
-	if admitted := notEjected(candidates, now); len(admitted) > 0 {
-		candidates = admitted
-	}
-	candidates = p.inZone(candidates)
 
-	chosen := p.choose(candidates, key, now)
+	// If the client's zone is too small, the excess calls spill over to the other zones.
+	side := 0
+	if c.preferredShare < 1 && p.random.Float64() >= c.preferredShare {
+		side = 1
+	}
+	lastTurns := &p.lastTurns
+	if c.rank != nil {
+		lastTurns = &p.lastRankedTurns
+	}
+
+	chosen := p.choose(&c.pools[side], &lastTurns[side], key, now)
 	chosen.openCalls++
 	return chosen
+}
+
+// admitted scans the instances for those that may receive a call, in any zone.
+func (p *picker) admitted(rank func(addr string) int, now time.Time) []*host {
+	hosts := p.usable()
+	if len(hosts) == 0 {
+		return nil
+	}
+	if len(notEjected(hosts, now)) == 0 {
+		hosts = append(hosts, notEjected(p.withHealth(Degraded), now)...)
+	}
+	if rank != nil {
+		hosts = lowest(hosts, func(h *host) int { return rank(h.addr) })
+	}
+	if remaining := notEjected(hosts, now); len(remaining) > 0 {
+		return remaining
+	}
+	return hosts
+}
+
+// nextReturn returns the end of the next ejection, or zero.
+func (p *picker) nextReturn(now time.Time) (first time.Time) {
+	for _, h := range p.hosts {
+		if h.isEjected(now) && (first.IsZero() || h.ejectedUntil.Before(first)) {
+			first = h.ejectedUntil
+		}
+	}
+	return first
 }
 
 // usable returns the instances that may receive calls by their health and weight (LB-8).
@@ -116,64 +190,44 @@ func notEjected(hosts []*host, now time.Time) []*host {
 	return where(hosts, func(h *host) bool { return !h.isEjected(now) })
 }
 
-// inZone narrows the candidates to the client's zone, as far as that zone can handle its calls (LB-5).
-func (p *picker) inZone(candidates []*host) []*host {
-	if p.zone == "" || len(candidates) < zoneInstancesMin {
-		return candidates
+// byZone splits hosts into the client's zone and the others, and returns the share of calls that this zone can handle
+// (LB-5). Without a preference, the first pool has all.
+func (p *picker) byZone(hosts []*host) (pools [2]pool, share float64) {
+	pools[0].hosts = hosts
+	if p.zone == "" || len(hosts) < zoneInstancesMin {
+		return pools, 1
 	}
 	sizes := map[string]int{}
-	for _, h := range candidates {
+	for _, h := range hosts {
 		sizes[h.instance.Zone]++
 	}
 	if sizes[p.zone] < zoneOwnMin {
-		return candidates
+		return pools, 1
 	}
 
-	averageSize := float64(len(candidates)) / float64(len(sizes))
-	share := float64(sizes[p.zone]) / averageSize
-	staysInZone := share >= zoneShareMin || p.random.Float64() < share
-	return where(candidates, func(h *host) bool { return (h.instance.Zone == p.zone) == staysInZone })
+	pools[0].hosts = where(hosts, func(h *host) bool { return h.instance.Zone == p.zone })
+	pools[1].hosts = where(hosts, func(h *host) bool { return h.instance.Zone != p.zone })
+	averageSize := float64(len(hosts)) / float64(len(sizes))
+	if share = float64(sizes[p.zone]) / averageSize; share < zoneShareMin {
+		return pools, share
+	}
+	return pools, 1
 }
 
-func (p *picker) choose(candidates []*host, key string, now time.Time) *host {
-	if len(candidates) == 1 {
-		return candidates[0]
+func (p *picker) choose(among *pool, lastTurn *tick, key string, now time.Time) *host {
+	if len(among.hosts) == 1 {
+		return among.hosts[0]
 	}
 	switch p.policy {
 	case WeightedRandom:
-		// The least of exponentially distributed numbers is each one in proportion to its rate.
-		return lowest(candidates, func(h *host) float64 { return p.random.ExpFloat64() / float64(h.instance.Weight) })[0]
+		return among.weightedRandom(p.random)
 	case P2C:
-		first := p.random.IntN(len(candidates))
-		offset := 1 + p.random.IntN(len(candidates)-1)
-		pair := []*host{candidates[first], candidates[(first+offset)%len(candidates)]}
-		return lowest(pair, func(h *host) float64 { return h.load(now) })[0]
+		return among.lessLoadedOfTwo(p.random, now)
 	case RingHash:
-		return lowest(candidates, func(h *host) float64 { return -hashScore(key, h.instance) })[0]
+		return among.byKey(&p.ring, key)
 	default:
-		return nextInTurn(candidates)
+		return among.nextInTurn(lastTurn)
 	}
-}
-
-// nextInTurn is the smooth weighted round robin: each candidate gains its weight, and the highest loses the total.
-func nextInTurn(candidates []*host) *host {
-	var total int64
-	for _, h := range candidates {
-		h.credit += int64(h.instance.Weight)
-		total += int64(h.instance.Weight)
-	}
-	chosen := lowest(candidates, func(h *host) int64 { return -h.credit })[0]
-	chosen.credit -= total
-	return chosen
-}
-
-// hashScore is the score of rendezvous hashing, where the highest wins. All SDKs compute the same one (LB-4).
-func hashScore(key string, instance *Instance) float64 {
-	const mantissaBits = 53
-	digest := sha256.Sum256([]byte(key + "\x00" + instance.ID))
-	mantissa := binary.BigEndian.Uint64(digest[:]) >> (64 - mantissaBits)
-	unit := float64(mantissa) / (1 << mantissaBits)
-	return -float64(instance.Weight) / math.Log(unit)
 }
 
 func where(hosts []*host, accepts func(*host) bool) []*host {
@@ -181,9 +235,9 @@ func where(hosts []*host, accepts func(*host) bool) []*host {
 }
 
 // lowest returns the hosts with the lowest cost, in their order. It evaluates each cost once.
-func lowest[T int | int64 | float64](hosts []*host, costOf func(*host) T) []*host {
+func lowest(hosts []*host, costOf func(*host) int) []*host {
 	var best []*host
-	var bestCost T
+	var bestCost int
 	for _, h := range hosts {
 		switch cost := costOf(h); {
 		case best == nil || cost < bestCost:

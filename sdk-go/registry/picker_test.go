@@ -51,7 +51,7 @@ func expectShare(t *testing.T, p *picker, id string, now time.Time, want float64
 }
 
 func TestLB1_RoundRobinSpreadsPicksEvenlyByWeight(t *testing.T) {
-	expect(t, picks(pickerOf(RoundRobin, 5, 1, 1, 0), 14, testStart), "aabacaaaabacaa")
+	expect(t, picks(pickerOf(RoundRobin, 5, 1, 1, 0), 14, testStart), "aaabaacaaabaac")
 }
 
 func TestLB2_RandomPicksFollowTheWeights(t *testing.T) {

@@ -1,9 +1,10 @@
 // Package registry registers the instances of services, finds them, and balances calls over them.
 //
 // An instance stays registered for as long as its process runs: after an outage of any length, it is registered again.
-// Callers keep the last known instances while the store is unreachable. An instance that calls [Registration.Drain]
-// before it stops causes no failed calls. If all instances of a service lose the store and expire, subscriptions and
-// balancers keep them for five minutes, or for FOLKMOOT_KEEP_EXPIRED_SECONDS.
+// Callers keep the last known instances while the store is unreachable, and with [Registry.WithCacheDir] also across a
+// restart. An instance that calls [Registration.Drain] before it stops causes no failed calls. If all instances of a
+// service lose the store and expire, subscriptions and balancers keep them for five minutes, or for
+// FOLKMOOT_KEEP_EXPIRED_SECONDS.
 //
 // A registered instance can be dead: after its machine fails, the record stays until its TTL expires. A [Balancer]
 // therefore leaves out instances whose calls fail. The packages grpcresolver and httptransport use one for each call.
@@ -16,6 +17,7 @@ import (
 	"context"
 	"maps"
 	"slices"
+	"time"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
 
@@ -32,6 +34,8 @@ type Registry struct {
 	zone             string
 	filters          []Filter
 	portName         string
+	cacheDir         *string
+	cacheMaxAge      *time.Duration
 }
 
 // Default returns the registry of the client's environment, which has the namespace "default". It sends no request.

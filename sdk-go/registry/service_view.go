@@ -315,6 +315,18 @@ func (v *serviceView) selectMissing(gone []*store.KeyValue) map[string]keptInsta
 	return added
 }
 
+// keepMissing treats records as those of a store that this one has replaced. It returns those that it keeps, for at most
+// the limit.
+func (v *serviceView) keepMissing(records []*store.KeyValue, limit time.Duration) (kept []*store.KeyValue) {
+	until := time.Now().Add(min(limit, v.registry.store.KeepExpired()))
+	for key, one := range v.selectMissing(records) {
+		v.kept[key] = keptInstance{one.step, 0, until}
+		v.checked = 0
+		kept = append(kept, one.record)
+	}
+	return kept
+}
+
 // dropReplaced removes and returns the expired instances that these records replace: by key, by address, or by taking
 // the calls of their service.
 func (v *serviceView) dropReplaced(kept map[string]keptInstance, records []*store.KeyValue) (dropped []*store.KeyValue) {

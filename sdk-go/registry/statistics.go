@@ -39,8 +39,7 @@ type host struct {
 	// instance is replaced and never changed, so a Pick reads it without a lock.
 	instance *Instance
 	addr     string
-	// credit is the position in the round robin.
-	credit int64
+	idHash   uint64
 
 	openCalls      int
 	latencySeconds float64
@@ -123,6 +122,7 @@ func (p *picker) ejectIfOthersWork(h *host, now time.Time) {
 		return
 	}
 
+	p.version++
 	for _, other := range p.hosts {
 		other.ejectedUntil = time.Time{}
 		// Otherwise the first instance to recover would get the others ejected by their next failure.
@@ -132,6 +132,7 @@ func (p *picker) ejectIfOthersWork(h *host, now time.Time) {
 
 // eject takes an instance out of the balancing, for longer each time.
 func (p *picker) eject(h *host, reason string, now time.Time) {
+	p.version++
 	h.failuresInRow = 0
 	h.ejection = min(h.ejection+ejectionStep, ejectionMax)
 	h.ejectedUntil = now.Add(h.ejection)

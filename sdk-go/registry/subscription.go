@@ -17,7 +17,7 @@ const (
 	Snapshot EventKind = iota + 1
 	// Delta reports instances that were added, updated or removed.
 	Delta
-	// Stale reports that the store is unreachable. The last known instances stay in use.
+	// Stale reports that the store is unreachable, or that the snapshot is from the cache. The last known instances stay in use.
 	Stale
 	// Fresh reports that the store is reachable again.
 	Fresh
@@ -44,10 +44,9 @@ type Subscription struct {
 	registry Registry
 	// life ends with Close, or with the client.
 	life context.Context
-	end  context.CancelCauseFunc
 
 	mutex sync.Mutex
-	view  *serviceView
+	view  *cachedView
 	// known has the instances by their keys.
 	known    map[string]*Instance
 	hasBegun bool
@@ -70,16 +69,20 @@ func (r Registry) SubscribeAll(ctx context.Context) (*Subscription, error) {
 }
 
 func (r Registry) subscribe(ctx context.Context, service string) (*Subscription, error) {
-	view, records, err := r.openView(ctx, service)
+	view, err := r.newCachedView(service)
 	if err != nil {
+		return nil, err
+	}
+	records, err := view.open(ctx)
+	if err != nil {
+		view.end(err)
 		return nil, err
 	}
 	return r.follow(view, records), nil
 }
 
-func (r Registry) follow(view *serviceView, records []*store.KeyValue) *Subscription {
-	s := &Subscription{registry: r, view: view, known: map[string]*Instance{}}
-	s.life, s.end = context.WithCancelCause(r.store.Context())
+func (r Registry) follow(view *cachedView, records []*store.KeyValue) *Subscription {
+	s := &Subscription{registry: r, life: view.life, view: view, known: map[string]*Instance{}}
 	s.apply(store.ViewEvent{Put: records})
 	return s
 }
@@ -96,11 +99,13 @@ func (s *Subscription) Next(ctx context.Context) (Event, error) {
 		if ready == nil {
 			return event, err
 		}
+		s.view.isWaiting.Store(true)
 		select {
 		case <-ready:
 		case <-s.life.Done():
 		case <-ctx.Done():
 		}
+		s.view.isWaiting.Store(false)
 	}
 	return Event{}, store.ContextError(ctx)
 }
@@ -113,15 +118,15 @@ func (s *Subscription) poll() (Event, <-chan struct{}, error) {
 	for s.life.Err() == nil {
 		if !s.hasBegun {
 			s.hasBegun = true
-			return Event{Kind: Snapshot, Added: s.instances(), Revision: s.view.registered.Revision()}, nil, nil
+			return Event{Kind: Snapshot, Added: s.instances(), Revision: s.view.revision()}, nil, nil
 		}
 
-		change, hasChange, err := s.view.poll(s.life)
+		change, hasChange, err := s.view.poll()
 		switch {
 		case err != nil:
 			return Event{}, nil, err
 		case !hasChange:
-			return Event{}, s.view.registered.Ready(), nil
+			return Event{}, s.view.ready(), nil
 		case change.Kind == store.Stale:
 			return Event{Kind: Stale}, nil, nil
 		case change.Kind == store.Fresh:
@@ -188,7 +193,13 @@ func (s *Subscription) Skipped() uint64 {
 	}
 	s.mutex.Lock()
 	defer s.mutex.Unlock()
-	return s.view.registered.Skipped()
+	return s.view.skipped()
+}
+
+func (s *Subscription) explanation() string {
+	s.mutex.Lock()
+	defer s.mutex.Unlock()
+	return s.view.explanation()
 }
 
 // Close ends the subscription. A waiting Next returns [folkmoot.ErrClosed].
@@ -196,7 +207,7 @@ func (s *Subscription) Close() {
 	if s.isZero() {
 		return
 	}
-	s.end(store.Errorf(store.Closed, "subscription is closed"))
+	s.view.end(store.Errorf(store.Closed, "subscription is closed"))
 	s.mutex.Lock()
 	defer s.mutex.Unlock()
 	s.view.close()

@@ -33,7 +33,14 @@ func init() {
 
 func (c *call) registry() registry.Registry {
 	filter := c.nested("filter")
-	return registry.New(c.client, c.text("namespace")).InZone(c.text("zone")).Matching(registry.Filter{
+	services := registry.New(c.client, c.text("namespace"))
+	if c.flag("cache") {
+		services = services.WithCacheDir(c.folder)
+	}
+	if c.has("cache_max_age") {
+		services = services.WithCacheMaxAge(c.duration("cache_max_age"))
+	}
+	return services.InZone(c.text("zone")).Matching(registry.Filter{
 		Version: filter.text("version"),
 		Zone:    filter.text("zone"),
 		Tags:    filter.texts("tags"),

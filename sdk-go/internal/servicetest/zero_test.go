@@ -25,7 +25,7 @@ var zeroValues = []any{
 	&folkmoot.Fence{}, &folkmoot.Guard{}, &folkmoot.Leadership{}, &folkmoot.Tick{}, &folkmoot.Partition{},
 	&folkmoot.Error{}, folkmoot.Token{}, folkmoot.Code(""), folkmoot.SessionState(""),
 	registry.Registry{}, registry.Instance{}, &registry.Registration{}, &registry.Subscription{},
-	&registry.Balancer{}, &registry.Pick{}, &config.Reader[int]{}, &httptransport.Transport{},
+	&registry.Balancer{}, &registry.Pick{}, &registry.Ranking{}, &config.Reader[int]{}, &httptransport.Transport{},
 }
 
 func TestZeroValuesHasEveryTypeWithMethods(t *testing.T) {

@@ -11,4 +11,10 @@ type instant struct {
 
 func instantNow() instant { return instant{time.Now(), sinceBoot()} }
 
+// Stopwatch returns a function for the time since this call, including the sleep of the machine.
+func Stopwatch() func() time.Duration { return instantNow().age }
+
+// SinceBoot reads the clock that counts from the start of the machine. It returns 0 on a system without one.
+func SinceBoot() time.Duration { return sinceBoot() }
+
 func (i instant) age() time.Duration { return max(time.Since(i.time), sinceBoot()-i.boot) }
