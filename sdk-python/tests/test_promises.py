@@ -348,6 +348,20 @@ def test_process_exits(folkmoot_server: Store, name: str, way: str) -> None:
     assert time.monotonic() - begun < 20
 
 
+def test_an_earlier_exit_handler_may_wait_for_a_thread_that_makes_a_call(folkmoot_server: Store) -> None:
+    script = """
+        import atexit, sys, threading
+        exiting = threading.Event()
+        atexit.register(lambda: (exiting.set(), thread.join()))
+
+        from folkmoot.sync import Client
+        client = Client(sys.argv[1])
+        thread = threading.Thread(target=lambda: exiting.wait() and print(client.get("missing")), daemon=True)
+        thread.start()
+    """
+    assert run_script(textwrap.dedent(script), folkmoot_server.endpoint) == "None\n"
+
+
 def test_threads_ok(store: Store, name: str) -> None:
     # Several threads share a synchronous client while several event loops share an asyncio client.
     failures: list[BaseException] = []

@@ -16,8 +16,27 @@ from . import _native
 A = TypeVar("A")
 T = TypeVar("T")
 
-# Native threads must not be inside the interpreter when it exits.
-atexit.register(_native._at_exit)
+
+class _LastAtExit:
+    """Keeps native threads out of the interpreter once all exit handlers have run.
+
+    A handler that was registered earlier runs later, and may wait for a thread that makes a call. But Python
+    drops its handlers only after the last one, and before it begins to finalize.
+    """
+
+    # A forked child may drop the handlers without running them.
+    _is_exiting = False
+
+    def note_exit(self) -> None:
+        """Note that the exit handlers are running."""
+        self._is_exiting = True
+
+    def __del__(self) -> None:
+        if self._is_exiting:
+            _native._at_exit()
+
+
+atexit.register(_LastAtExit().note_exit)
 if sys.platform != "win32":
     os.register_at_fork(after_in_child=_native._after_fork)
 _native._log_to(logging.getLogger("folkmoot").log)
