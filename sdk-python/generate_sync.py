@@ -10,8 +10,8 @@ import sys
 from pathlib import Path
 
 PACKAGE = Path(__file__).parent / "python/folkmoot"
-GENERATED = ("_client", "_config", "_lifecycle", "_recipes", "_registry", "_session", "_txn")
-BY_HAND = ("_call", "_scope", "_stream", "_task")
+GENERATED = ("_client", "_config", "_handover", "_lifecycle", "_recipes", "_registry", "_session", "_txn")
+BY_HAND = ("_autostart", "_call", "_scope", "_stream", "_task")
 RULES = (
     (r"    # asyncio only\n.*\n(?:(?:     .*|    \).*|)\n)*", ""),
     (rf"from \.(?!(?:{'|'.join(GENERATED + BY_HAND)}) )", "from .."),
@@ -19,6 +19,7 @@ RULES = (
     (r"__a(enter|exit|iter|next)__", r"__\1__"),
     (r"\b(?:Acquire|Awaitable|MaybeAwaitable)\[((?:[^][]|\[\w+\])*)\]", r"\1"),
     (r"\bAcquire\((\w+)\)", r"\1()"),
+    (r"  # noqa: ASYNC\d+", ""),
     ("AsyncIterator", "Iterator"),
     ("for asyncio", "for threads"),
     (r" Requires no event loop\.", ""),

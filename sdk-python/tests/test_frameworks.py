@@ -66,7 +66,8 @@ lifecycle.every("jobs/slow", "1s")(lambda tick: gate("job"))
 application = get_wsgi_application()
 gate("load")
 """
-FILES["gunicorn.conf.py"] += "control_socket_disable = True\n"
+FILES["hooks.conf.py"] = FILES["gunicorn.conf.py"] + "control_socket_disable = True\n"
+FILES["gunicorn.conf.py"] = "control_socket_disable = True\n"
 
 UVICORN = "uvicorn main:app --port 0 --no-access-log"
 GUNICORN = "gunicorn mysite.wsgi --bind 127.0.0.1:0 --graceful-timeout 120"
@@ -141,7 +142,8 @@ def site(own_server: Store, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> 
 
 
 @pytest.mark.parametrize(
-    "command", [UVICORN, GUNICORN, f"{GUNICORN} --threads 2 --preload", f"{GUNICORN} -k gevent"]
+    "command",
+    [UVICORN, f"{GUNICORN} -c hooks.conf.py", f"{GUNICORN} --threads 2 --preload", f"{GUNICORN} -k gevent"],
 )
 def test_r_15_a_stop_resigns_drains_and_lets_the_request_and_the_tick_finish(
     site: Site, command: str
@@ -234,21 +236,22 @@ def test_r_15_gunicorn_registers_after_loading_and_stays_up_through_a_reload(sit
         assert_no_change(site, events)
 
 
-def test_max_requests_replaces_a_worker_without_a_gap(site: Site) -> None:
-    site.start(f"{GUNICORN} --workers 2 --max-requests 1 --preload")
-    address = site.wait_until_up(workers=2)
+def test_max_requests_replaces_the_only_worker_without_a_gap(site: Site) -> None:
+    site.start(f"{GUNICORN} --max-requests 1 --preload --graceful-timeout 10")
+    address = site.wait_until_up(workers=1)
 
     def replace_one() -> None:
         old = site.candidates()
         get(address)
         eventually_sync("a new worker", lambda: bool(site.candidates() - old))
-        assert len(site.candidates()) == 2
+        assert len(site.candidates()) == 1
 
     with site.registry.subscribe("catalog") as events:
         next(events)
-        for _ in range(4):
+        for _ in range(2):
             replace_one()
         assert_no_change(site, events)
+    assert "graceful_timeout would kill the worker" in site.log.read_text()
 
 
 def is_alive(pid: int) -> bool:
@@ -288,6 +291,14 @@ def test_servers_that_start_during_an_outage_wait_for_the_store(site: Site, own_
     own_server.start()
     eventually_sync("both instances", lambda: site.healths() == [Health.UP] * 2)
     assert site.arrivals("load") == 1, "during a reload, gunicorn would not replace a worker that gave up"
+
+
+def test_the_guides_test_passes_without_a_store(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delenv("FOLKMOOT_ENDPOINTS")
+    guide = (Path(__file__).parents[2] / "docs/guides/testing.md").read_text()
+    [program] = re.findall(r"^```python\n# test_main.py\n(.*?)^```", guide, re.MULTILINE | re.DOTALL)
+    (site.folder / "test_main.py").write_text(program)
+    assert site.start("pytest -q test_main.py").wait(PATIENCE) == 0
 
 
 def test_the_settings_source_ranks_below_the_environment(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import functools
+import logging
 import pickle
 import queue
 import signal
 import socket
 import subprocess
 import sys
+from dataclasses import dataclass
 from typing import Any
 
 import pytest
@@ -17,7 +19,7 @@ import pytest
 import folkmoot
 from folkmoot import Client, InvalidArgument, Lifecycle, sync
 
-from .conftest import PATIENCE, eventually_sync
+from .conftest import PATIENCE, eventually_sync, run_script
 from .testd import BINARY, Store
 
 ADDRESS = ("127.0.0.1", 8000)
@@ -43,6 +45,104 @@ async def test_the_address_is_the_servers_unless_it_is_given(
 
     await lifecycle.close()
     assert await client.registry("default").resolve("web") == ()
+
+
+def test_the_variables_override_the_code(
+    sync_client: sync.Client, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    caplog.set_level(logging.INFO, "folkmoot")
+    lifecycle = sync.Lifecycle[None]("web", client=sync_client, host="code", port=1, drain=PATIENCE)
+    monkeypatch.setenv("FOLKMOOT_ADVERTISE_HOST", "public")
+    monkeypatch.setenv("FOLKMOOT_ADVERTISE_PORT", "80")
+    monkeypatch.setenv("FOLKMOOT_DRAIN_SECONDS", "0")
+
+    lifecycle.start(ADDRESS)
+    assert [instance.addr for instance in sync_client.registry().resolve("web")] == ["public:80"]
+    lifecycle.drain()
+    lifecycle.close()
+    assert "draining service=web drain=0s" in caplog.messages
+
+    monkeypatch.setenv("FOLKMOOT_ADVERTISE_PORT", "http")
+    with pytest.raises(InvalidArgument, match="FOLKMOOT_ADVERTISE_PORT"):
+        sync.Lifecycle("web")
+
+
+def test_a_passive_lifecycle_only_reads(sync_client: sync.Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    sync_client.config("shop").set("size", 3)
+    billing = reporting("billing", sync_client)
+    billing.load()
+
+    # It would be refused if it declared its job.
+    monkeypatch.setenv("FOLKMOOT_PASSIVE", "1")
+    shop = reporting("shop", sync_client, config=dict)
+    shop.start()
+    assert shop.config == {"size": 3}
+    assert sync_client.registry().services() == ()
+    assert not shop._tasks
+    shop.close()
+    billing.close()
+
+
+def test_each_step_is_logged_and_a_failed_job_with_its_traceback(
+    sync_client: sync.Client, caplog: pytest.LogCaptureFixture
+) -> None:
+    caplog.set_level(logging.INFO, "folkmoot")
+    lifecycle = sync.Lifecycle("web", client=sync_client, config=dict, id="a")
+    lifecycle.lead("leader")(lambda leadership: leadership.lost())
+    lifecycle.every("job", "100ms")(lambda _: 1 / 0)
+
+    lifecycle.start(ADDRESS)
+    revision = sync_client.config("web").set("size", 3)
+    lines = {
+        "registered service=web id=a host=127.0.0.1 port=8000",
+        "became leader name=leader",
+        f"applied a release namespace=web revision={revision} source=live",
+        "work raised an exception name='job'",
+    }
+    eventually_sync("the lines", lambda: lines <= set(caplog.messages))
+    lifecycle.close()
+    assert "lambda _: 1 / 0" in caplog.text
+
+
+@dataclass
+class Settings:
+    size: int = 1
+
+
+async def test_a_test_runs_declared_work_without_a_store() -> None:
+    lifecycle = Lifecycle("web", config=Settings, port=1)
+    passes: list[int] = []
+
+    @lifecycle.every("job", "1h")
+    async def job(tick: folkmoot.Tick) -> tuple[int, int]:
+        tick.check()
+        return tick.time_ms, lifecycle.config.size
+
+    @lifecycle.lead("leader")
+    async def lead(_: folkmoot.Leadership) -> None:
+        while True:
+            passes.append(lifecycle.config.size)
+            await asyncio.sleep(2 * PATIENCE)
+
+    lifecycle.use_config({"size": 3})
+    async with lifecycle.lifespan():
+        assert await lifecycle.run_tick("job", time_ms=7) == (7, 3)
+        await lifecycle.run_leader("leader")
+    assert passes == [3]
+    with pytest.raises(ValueError, match="declared=job"):
+        await lifecycle.run_tick("leader")
+    with pytest.raises(ValueError, match="size"):
+        lifecycle.use_config({"size": "many"})
+
+
+def test_work_in_a_test_writes_to_the_store_and_sees_its_loss(sync_client: sync.Client) -> None:
+    lifecycle = sync.Lifecycle[None]("web", client=sync_client)
+    lifecycle.every("job", "1h")(lambda tick: tick.txn().put("cursor", "42").commit())
+    lifecycle.lead("leader")(lambda leadership: leadership.lost(timeout=2 * PATIENCE))
+
+    lifecycle.run_tick("job")
+    assert sync_client.get("cursor") is not None
+    assert isinstance(lifecycle.run_leader("leader"), folkmoot.CallCancelled)
 
 
 async def test_mistakes_are_reported_before_the_server_listens(client: Client) -> None:
@@ -173,7 +273,8 @@ def test_j_16_a_conflict_after_an_outage_holds_back_the_job(
 
 async def test_r_15_an_unknown_server_is_registered_once_it_accepts_connections(client: Client) -> None:
     elected = asyncio.Event()
-    listener = socket.create_server(("127.0.0.1", 0))
+    listener = socket.socket()
+    listener.bind(("127.0.0.1", 0))
     lifecycle = Lifecycle[None]("web", client=client, port=listener.getsockname()[1])
 
     @lifecycle.lead("leader")
@@ -181,15 +282,21 @@ async def test_r_15_an_unknown_server_is_registered_once_it_accepts_connections(
         elected.set()
 
     async with lifecycle.lifespan():
-        # The port is open, but nothing serves the first probe.
-        listener.settimeout(PATIENCE)
-        probe, _ = await asyncio.to_thread(listener.accept)
-        with probe:
-            assert await client.registry("default").resolve("web") == ()
-
+        assert await client.registry("default").resolve("web") == ()
         async with await asyncio.start_server(lambda _, writer: writer.close(), sock=listener):
             await asyncio.wait_for(elected.wait(), PATIENCE)
         assert len(await client.registry("default").resolve("web")) == 1
+
+
+def test_a_lifespan_without_a_server_or_a_port_fails() -> None:
+    script = """
+import asyncio, folkmoot
+try:
+    asyncio.run(folkmoot.Lifecycle("web").lifespan().__aenter__())
+except RuntimeError as error:
+    print(error)
+"""
+    assert "pass port" in run_script(script)
 
 
 async def test_sigterm_reaches_the_server_although_the_drain_fails(client: Client) -> None:
@@ -200,7 +307,7 @@ async def test_sigterm_reaches_the_server_although_the_drain_fails(client: Clien
     stopped = asyncio.Event()
     previous = signal.signal(signal.SIGTERM, lambda *_: stopped.set())
     try:
-        async with Broken("web", client=client).lifespan():
+        async with Broken("web", client=client, port=1).lifespan():
             signal.raise_signal(signal.SIGTERM)
             await asyncio.wait_for(stopped.wait(), PATIENCE)
     finally:

@@ -8,16 +8,17 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import signal
-import socket
+import math
 import sys
-import threading
 import time
-from collections.abc import AsyncGenerator, Awaitable, Callable, Generator
-from contextlib import asynccontextmanager, contextmanager
+from collections.abc import AsyncGenerator, Awaitable, Callable
+from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Any
 
+from . import _os
 from ._errors import FolkmootError
+from ._servers import Server, find_asgi_server, is_test
+from ._sigterm import DelayedSigterm, can_handle_signals
 
 if TYPE_CHECKING:
     from ._lifecycle import Lifecycle
@@ -25,140 +26,129 @@ if TYPE_CHECKING:
 log = logging.getLogger("folkmoot")
 
 POLL_INTERVAL = 0.02
-PROBE_TIMEOUT = 1.0
-"""Seconds for which one probe waits for the server."""
 RETRY_DELAY = 1.0
-WARN_INTERVAL = 30.0
+MAPPED_PORT_WAIT = 2.0
+"""Seconds after which an unknown server that listens on another port is taken to be behind a port mapping."""
+LISTEN_WAIT = 30.0
+"""Seconds in which an unknown server must listen."""
 STARTUP_FAILURE = 3
-"""The exit status of a failed start in uvicorn, whose supervisor does not replace such a worker."""
+"""The exit status of a failed start in uvicorn and gunicorn, which do not replace such a worker."""
+
+
+class _OtherServer(Server):
+    """An unknown server, which is found by its port among the sockets of this process."""
+
+    def __init__(self, port: int) -> None:
+        self._port = port
+        # Under a test client, nothing ever listens.
+        self._began = math.inf if is_test() else time.monotonic()
+
+    def addresses(self) -> list[Any] | None:
+        listeners = _os.own_listeners()
+        waited = time.monotonic() - self._began
+        if own := [address for address in listeners if address[1] == self._port]:
+            return own
+        # Windows doesn't list the sockets of a process.
+        if waited > MAPPED_PORT_WAIT and (listeners or sys.platform == "win32"):
+            return listeners
+        if waited > LISTEN_WAIT:
+            raise RuntimeError(f"no server listens in this process, pass register=False port={self._port}")
+        return None
 
 
 @asynccontextmanager
 async def serve(lifecycle: Lifecycle[Any]) -> AsyncGenerator[None]:
     """Load the configuration, run the service during the block, and close it."""
-    uvicorn = _find_uvicorn()
+    if lifecycle._override is not None:
+        yield
+        return
+
+    server = _find_server(lifecycle)
     try:
-        await _retry_during_outage(lifecycle.load, uvicorn)
-        async with _running(lifecycle, uvicorn):
+        await _retry_during_outage(lifecycle.load, server or Server())
+        if server is None:
             yield
+        else:
+            async with _running(lifecycle, server):
+                yield
     except BaseException as error:
         await lifecycle.close(error)
         raise
     await lifecycle.close()
 
 
-async def _retry_during_outage(step: Callable[[], Awaitable[None]], uvicorn: Any) -> None:
-    """Wait through an outage, because uvicorn stops all of its workers if one of them fails to start."""
+def _find_server(lifecycle: Lifecycle[Any]) -> Server | None:
+    """Return the server, or ``None`` under a test client."""
+    if (server := find_asgi_server()) is not None:
+        return server
+    if lifecycle._registers and lifecycle._port is not None:
+        return _OtherServer(lifecycle._port)
+    if is_test():
+        return None
+    if lifecycle._registers:
+        raise RuntimeError("server is not one that tells its port, pass port or set FOLKMOOT_ADVERTISE_PORT")
+    return Server()
+
+
+async def _retry_during_outage(step: Callable[[], Awaitable[None]], server: Server) -> None:
+    """Wait through an outage, because supervisors stop all of their workers if one of them fails to start."""
     while True:
         try:
             return await step()
         except FolkmootError as error:
-            if not error.retryable or uvicorn is None or uvicorn.should_exit:
+            if not error.retryable or not server.can_wait():
                 raise
             log.warning("service could not start, trying again: %s", error)
         await asyncio.sleep(RETRY_DELAY)
 
 
 @asynccontextmanager
-async def _running(lifecycle: Lifecycle[Any], uvicorn: Any) -> AsyncGenerator[None]:
-    """Start once the server listens, and drain at SIGTERM. A failed start stops the server."""
+async def _running(lifecycle: Lifecycle[Any], server: Server) -> AsyncGenerator[None]:
+    """Start once the server listens, and drain when it is told to stop. A failed start stops the server."""
     loop = asyncio.get_running_loop()
     stopping = asyncio.Event()
 
+    def on_sigterm() -> None:
+        server.has_sigterm = True
+        loop.call_soon_threadsafe(stopping.set)
+
     async def start() -> None:
         try:
-            await _retry_during_outage(lambda: _start_when_listening(lifecycle, uvicorn), uvicorn)
+            addresses: list[Any] | None = []
+            while lifecycle._registers and (addresses := server.addresses()) is None:  # noqa: ASYNC110
+                await asyncio.sleep(POLL_INTERVAL)
+            # A loop may install its own socket again between the lifespan's startup and the first request.
+            if sigterm is not None:
+                sigterm.hide_from_loop()
+            await _retry_during_outage(lambda: lifecycle._start_in(server, addresses or []), server)
         except Exception:
             log.exception("service could not start")
-            if uvicorn is None:
-                stopping.set()
-            elif not uvicorn.should_exit:
-                # SIGTERM would look like an orderly stop. asyncio cancels the lifespan, so its cleanup runs.
-                loop.call_soon(sys.exit, STARTUP_FAILURE)
+            # SIGTERM would look like an orderly stop. asyncio cancels the lifespan, so its cleanup runs.
+            loop.call_soon(sys.exit, STARTUP_FAILURE)
             raise
 
     async def stop() -> None:
         await stopping.wait()
         starting.cancel()
         try:
-            await lifecycle.drain()
+            await lifecycle._prepare_stop()
         except Exception:
             log.exception("service could not be drained, stopping the server")
-        stop_server()
+        if not server.stop() and sigterm is not None:
+            loop.call_soon(sigterm.forward)
 
-    with _intercept_sigterm(lambda: loop.call_soon_threadsafe(stopping.set)) as stop_server:
-        starting = asyncio.create_task(start())
-        tasks = [starting, asyncio.create_task(stop())]
-        try:
-            yield
-        finally:
-            for task in tasks:
-                task.cancel()
-            await asyncio.wait(tasks)
+    sigterm = DelayedSigterm(on_sigterm) if can_handle_signals() else None
+    server.intercept_stop(stopping.set)
+    starting = asyncio.create_task(start())
+    tasks = [starting, asyncio.create_task(stop())]
+    try:
+        yield
+    finally:
+        for task in tasks:
+            task.cancel()
+        await asyncio.wait(tasks)
+        if sigterm is not None:
+            sigterm.restore()
 
     if not starting.cancelled():
         starting.result()
-
-
-@contextmanager
-def _intercept_sigterm(callback: Callable[[], object]) -> Generator[Callable[[], None]]:
-    """Call ``callback`` at SIGTERM, and yield a function that passes the signal on to the server."""
-    if threading.current_thread() is not threading.main_thread():
-        # Only the main thread can handle signals. A server in another thread is stopped in another way.
-        yield lambda: None
-        return
-
-    def forward() -> None:
-        signal.signal(signal.SIGTERM, previous)
-        signal.raise_signal(signal.SIGTERM)
-
-    # A handler that was not installed from Python is returned as None, and cannot be restored.
-    previous = signal.signal(signal.SIGTERM, lambda _number, _frame: callback()) or signal.SIG_DFL
-    try:
-        yield forward
-    finally:
-        signal.signal(signal.SIGTERM, previous)
-
-
-def _find_uvicorn() -> Any:
-    """Return uvicorn's server, or ``None``. ASGI does not expose it, but it handles the signals."""
-    for number in signal.SIGTERM, signal.SIGINT:
-        owner = getattr(signal.getsignal(number), "__self__", None)
-        if hasattr(owner, "started") and hasattr(owner, "server_state"):
-            return owner
-    return None
-
-
-async def _start_when_listening(lifecycle: Lifecycle[Any], uvicorn: Any) -> None:
-    if uvicorn is not None:
-        while not uvicorn.started:  # noqa: ASYNC110
-            await asyncio.sleep(POLL_INTERVAL)
-        listeners = [listener for server in uvicorn.servers for listener in server.sockets]
-        await lifecycle.start(*(listener.getsockname() for listener in listeners))
-    elif lifecycle._port is not None:
-        await _wait_for_port(lifecycle._host, lifecycle._port)
-        await lifecycle.start()
-    else:
-        log.warning("no server found, so nothing is registered and no leaders or jobs run; pass port")
-
-
-async def _wait_for_port(host: str | None, port: int) -> None:
-    # The server may listen on a single address, and its public address may not be reachable from here.
-    addresses = [(one, port) for one in ("127.0.0.1", "::1", host) if one]
-    warn_at = time.monotonic() + WARN_INTERVAL
-    while not await asyncio.to_thread(any, map(_accepts_connections, addresses)):
-        if time.monotonic() > warn_at:
-            log.warning("server accepts no connections, so it is not registered yet at=%s", addresses)
-            warn_at += WARN_INTERVAL
-        await asyncio.sleep(POLL_INTERVAL)
-
-
-def _accepts_connections(address: tuple[str, int]) -> bool:
-    """Send an empty connection. The kernel queues it for any open port, but only a server closes it."""
-    try:
-        with socket.create_connection(address, PROBE_TIMEOUT) as connection:
-            connection.shutdown(socket.SHUT_WR)
-            connection.recv(1)
-    except OSError:
-        return False
-    return True

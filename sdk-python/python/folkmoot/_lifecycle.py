@@ -3,34 +3,41 @@
 from __future__ import annotations
 
 import inspect
+import json
 import logging
 import os
-import socket
 import time
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, suppress
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Generic, TypeVar
+from typing import Any, Generic, TypeVar, cast
 
 from . import _encode as enc
 from . import _native as native
 from ._asgi import serve
+from ._autostart import arrange_start
 from ._call import settle
 from ._client import Client
-from ._config import TypedConfig
+from ._config import ConfigWatch, TypedConfig
+from ._crash import crash_reason
 from ._encode import Text
-from ._errors import FolkmootError
+from ._errors import CallCancelled, FolkmootError
+from ._handover import Handover
 from ._recipes import Message, Tick
 from ._registry import HealthCheck, Registration, Registry
-from ._requests import acquire_options, outward_address
-from ._scope import blocking
+from ._requests import acquire_options
+from ._scope import perform
+from ._servers import Server
 from ._session import Leadership
 from ._task import Task, as_work, load_on_demand
+from ._typed import parser
 from ._types import MissedTicks
+from ._unclaimed import unclaimed
 
 log = logging.getLogger("folkmoot")
 
+A = TypeVar("A")
 T = TypeVar("T")
 LeaderWork = TypeVar("LeaderWork", bound=Callable[[Leadership], Awaitable[object]])
 JobWork = TypeVar("JobWork", bound=Callable[[Tick], Awaitable[object]])
@@ -42,8 +49,6 @@ RESIGN_WAIT = 1.0
 """Seconds for which a slow leader can delay the drain."""
 CLEANUP_WAIT = 5.0
 """Seconds after its grace in which work must end and release its claim."""
-WILDCARD_FAMILIES = {"0.0.0.0": socket.AF_INET, "::": socket.AF_UNSPEC}
-"""The kind of address at which a server on all interfaces can be reached."""
 
 
 @dataclass(eq=False)
@@ -62,17 +67,53 @@ class _Recipe:
             try:
                 if declarations.permits(self.name):
                     await self.run()
-            except Exception as error:  # noqa: BLE001
+            except Exception as error:
                 if not (task.is_cancelled and isinstance(error, FolkmootError)):
-                    log.error("leader or job failed name=%r error=%r", self.name, error)
+                    log.exception("leader or job failed name=%r", self.name)
             await task.sleep(RESTART_DELAY)
+
+
+def _with_traceback(name: str, work: Callable[[A], Awaitable[object]]) -> Callable[[A], Awaitable[object]]:
+    """Log the exceptions of a job or consumer, of which the store keeps only the last line."""
+
+    async def run(claim: A) -> object:
+        try:
+            return await work(claim)
+        except Exception as error:
+            if not isinstance(error, CallCancelled):
+                log.exception("work raised an exception name=%r", name)
+            raise
+
+    return run
+
+
+async def _log_releases(namespace: str, watch: ConfigWatch[Any], _task: Task) -> None:
+    # The watch fails only when its reader or client closes.
+    with suppress(FolkmootError):
+        async for change in watch:
+            log.info(
+                "applied a release namespace=%s revision=%d source=%s",
+                namespace,
+                change.revision,
+                change.source,
+            )
+
+
+def _declared(kind: str, works: dict[str, A], name: str) -> A:
+    if name not in works:
+        raise ValueError(f"no such {kind} is declared name={name!r} declared={','.join(works)}")
+    return works[name]
 
 
 class Lifecycle(Generic[T]):
     """Starts and stops a service's configuration, registration, leaders and jobs in the right order.
 
-    Create it at import: it connects only when it is used. The integrations for ASGI and gunicorn call
-    ``load``, ``start``, ``drain`` and ``close`` in each worker. With another server, call them yourself.
+    Create it at import: it connects only when it is used. Each worker then calls ``load``, ``start``,
+    ``drain`` and ``close``: through ``lifespan`` with ASGI, and by itself with WSGI servers and Celery. With
+    ``autostart=False`` or without a server, call them yourself.
+
+    ``FOLKMOOT_ADVERTISE_HOST``, ``FOLKMOOT_ADVERTISE_PORT`` and ``FOLKMOOT_DRAIN_SECONDS`` override ``host``,
+    ``port`` and ``drain``. With ``FOLKMOOT_PASSIVE=1``, only the configuration is loaded.
     """
 
     def __init__(
@@ -89,6 +130,8 @@ class Lifecycle(Generic[T]):
         port: int | None = None,
         drain: float = 5.0,
         grace: float = 20.0,
+        register: bool = True,
+        autostart: bool = True,
         **registration: Any,
     ) -> None:
         """Describe the service.
@@ -104,6 +147,9 @@ class Lifecycle(Generic[T]):
         :param port: port to register, likewise.
         :param drain: seconds for which the server keeps serving after it is marked as draining.
         :param grace: seconds that a running job or a leader's work has to end at a stop.
+        :param register: whether the service has callers. If not, as in a Celery worker, it needs no port, and
+            a WSGI server that imports it doesn't start it.
+        :param autostart: whether the server that imports the lifecycle must start it, or else fail.
         :param registration: further arguments of ``Registry.register``, such as ``health`` and ``tags``.
         """
         # Rejects a misspelt option now, and not when the server is already listening.
@@ -121,11 +167,13 @@ class Lifecycle(Generic[T]):
         self._environment = None if environment is None else enc.text(environment, "environment", empty=True)
         self._client = client if client is None or environment is None else client.in_environment(environment)
         self._owns_client = client is None
-        self._host = enc.optional_text(host, "host")
-        self._port = None if port is None else enc.u32(port, "port")
-        self._drain = enc.seconds(drain, "drain")
+        self._given_host = enc.optional_text(host, "host")
+        self._given_port = None if port is None else enc.u32(port, "port")
+        self._given_drain = enc.seconds(drain, "drain")
         self._grace = enc.seconds(grace, "grace")
+        self._has_callers = enc.flag(register, "register")
         self._registration_options = registration
+        native.lifecycle_variables()
 
         self._recipes: list[_Recipe] = []
         self._validations: list[Callable[[], object]] = []
@@ -134,7 +182,45 @@ class Lifecycle(Generic[T]):
         """By process id, because a forked worker cannot use those of its parent."""
         self._reader: TypedConfig[T] | None = None
         self._registration: Registration | None = None
+        self._handover: Handover | None = None
+        self._server = Server()
+        self._releases: tuple[ConfigWatch[T], Task] | None = None
+        self._is_started = False
         self._stopped_at: float | None = None
+
+        self._leaders: dict[str, Callable[[Leadership], Awaitable[object]]] = {}
+        self._jobs: dict[str, Callable[[Tick], Awaitable[object]]] = {}
+        self._override: tuple[Any] | None = None
+        """The configuration that a test has given."""
+
+        if enc.flag(autostart, "autostart"):
+            arrange_start(self)
+
+    # The variables are read late, because an application may load them from a file after this import.
+
+    @property
+    def _host(self) -> str | None:
+        host, _port, _drain, _is_passive = native.lifecycle_variables()
+        return host or self._given_host
+
+    @property
+    def _port(self) -> int | None:
+        _host, port, _drain, _is_passive = native.lifecycle_variables()
+        return port or self._given_port
+
+    @property
+    def _drain(self) -> float:
+        _host, _port, drain, _is_passive = native.lifecycle_variables()
+        return self._given_drain if drain is None else drain
+
+    @property
+    def _is_passive(self) -> bool:
+        _host, _port, _drain, is_passive = native.lifecycle_variables()
+        return is_passive
+
+    @property
+    def _registers(self) -> bool:
+        return self._has_callers and not self._is_passive
 
     @property
     def client(self) -> Client:
@@ -146,6 +232,8 @@ class Lifecycle(Generic[T]):
     @property
     def config(self) -> T:
         """The current configuration. Read it once for each request, because it changes with releases."""
+        if self._override is not None and self._model is not None:
+            return cast("T", self._override[0])
         if self._reader is None and self._model is not None:
             load_on_demand(self.load)
         if self._reader is None:
@@ -163,12 +251,17 @@ class Lifecycle(Generic[T]):
         acquire_options(enc.data(value, "value"), ttl, None)
 
         def declare(function: LeaderWork) -> LeaderWork:
-            work = as_work(function)
+            checked = as_work(function)
+
+            async def work(leadership: Leadership) -> object:
+                log.info("became leader name=%s", name)
+                return await checked(leadership)
 
             async def run() -> None:
                 await self.client.lead(name, work, value=value, ttl=ttl, health=health)
 
             self._declare(_Recipe(name, run, self._grace, is_leader=True))
+            self._leaders[name] = function
             return function
 
         return declare
@@ -203,12 +296,13 @@ class Lifecycle(Generic[T]):
         }
 
         def declare(function: JobWork) -> JobWork:
-            work = as_work(function)
+            work = _with_traceback(name, as_work(function))
 
             async def run() -> None:
                 await self.client.every(name, schedule, work, **options)
 
             self._declare(_Recipe(name, run, options["grace"], is_leader=False))
+            self._jobs[name] = function
             self._validations.append(lambda: self.client._job(name, schedule, **options))
             return function
 
@@ -237,7 +331,7 @@ class Lifecycle(Generic[T]):
         }
 
         def declare(function: MessageWork) -> MessageWork:
-            work = as_work(function)
+            work = _with_traceback(name, as_work(function))
 
             async def run() -> None:
                 await self.client.consume(name, work, **options)
@@ -248,11 +342,42 @@ class Lifecycle(Generic[T]):
 
         return declare
 
+    def use_config(self, values: Mapping[str, Any]) -> None:
+        """For tests: fit these values to the model, and make them the configuration.
+
+        From now on, the lifecycle loads nothing and starts nothing, so it needs no store.
+        """
+        self._override = (None if self._model is None else parser(self._model)(json.dumps(dict(values))),)
+
+    async def run_tick(self, name: str, *, time_ms: int | None = None) -> Any:
+        """For tests: run a job's work once, and return its result. Only the tick's ``txn()`` needs a store.
+
+        :param time_ms: the scheduled time of the tick, in milliseconds since 1970; now by default.
+        """
+        work = _declared("job", self._jobs, name)
+        time_ms = int(time.time() * 1000) if time_ms is None else enc.count(time_ms, "time_ms")
+        return await perform(work, Tick(unclaimed(name, lambda: self.client._native, time_ms=time_ms)))
+
+    async def run_leader(self, name: str, *, duration: float = 0.1) -> Any:
+        """For tests: run a leader's work without an election. Only the leadership's ``txn()`` needs a store.
+
+        :param duration: seconds after which the leadership is lost, which may interrupt the work.
+        """
+        work = _declared("leader", self._leaders, name)
+        held = unclaimed(name, lambda: self.client._native, duration=enc.seconds(duration, "duration"))
+        result = None
+        with suppress(CallCancelled):
+            leadership = Leadership(held)
+            async with leadership:
+                result = await perform(work, leadership)
+        return result
+
     # asyncio only
     def lifespan(self, app: object = None) -> AbstractAsyncContextManager[None]:
         """Run the lifecycle in an ASGI application: ``FastAPI(lifespan=lifecycle.lifespan)``.
 
-        SIGTERM reaches the server only after the drain. Servers other than uvicorn need ``port``.
+        SIGTERM reaches the server only after the drain. Servers other than uvicorn, gunicorn, Hypercorn and
+        Granian need ``port``.
         """
         del app
         return serve(self)
@@ -263,16 +388,23 @@ class Lifecycle(Generic[T]):
         Raises ``FailedPrecondition`` if a running lifecycle of another service or registry namespace has one
         of the jobs or elections, or gets the same configuration by default.
         """
+        if self._override is not None:
+            return
         client = self.client
         for validate in self._validations:
             validate()
 
-        names = [recipe.name for recipe in self._recipes if recipe.is_exclusive]
-        await settle(self._own_declarations().declare(names, self._default_config))
+        if not self._is_passive:
+            names = [recipe.name for recipe in self._recipes if recipe.is_exclusive]
+            await settle(self._own_declarations().declare(names, self._default_config))
 
         if self._model is not None and self._reader is None:
             config = client.config(self._config_namespace)
             self._reader = await config.typed(self._model, **self._config_options)
+            if self._is_passive:
+                log.info(
+                    "passive, so nothing is registered and no leaders or jobs run service=%s", self._service
+                )
 
     async def start(self, *addresses: object) -> None:
         """Register the instance, and start the leaders and jobs. Call it once the server listens.
@@ -280,23 +412,13 @@ class Lifecycle(Generic[T]):
         :param addresses: the server's addresses, as from ``getsockname()``. The first TCP address is
             registered, unless the lifecycle has a ``port``.
         """
-        if self._registration is not None:
-            raise RuntimeError("lifecycle has already started, use it with one server at a time")
-        host, port = await blocking(lambda: self._public_address(addresses))
-        await self.load()
-
-        registry = self.client.registry(self._namespace)
-        options = self._registration_options
-        self._registration = await registry.register(self._service, host=host, port=port, drain=0, **options)
-        self._stopped_at = None
-        declarations = self._own_declarations()
-        for recipe in self._recipes:
-            self._tasks[recipe] = Task(recipe.name, partial(recipe.keep_running, declarations))
+        await self._start_in(Server(), addresses)
 
     async def drain(self) -> None:
         """Resign, stop claiming ticks, and drain the instance. The server must keep serving meanwhile."""
         await self._resign()
         if (registration := self._registration) is not None:
+            log.info("draining service=%s drain=%gs", self._service, self._drain)
             try:
                 await registration.drain(self._drain)
             except FolkmootError as problem:
@@ -309,9 +431,14 @@ class Lifecycle(Generic[T]):
         """
         stopped_at = await self._resign()
         registration, self._registration = self._registration, None
+        handover, self._handover = self._handover, None
+        self._is_started = False
         if registration is not None:
             try:
-                await registration.__aexit__(None, error, None)
+                if handover is not None and crash_reason(error) is None:
+                    await handover.leave(registration)
+                else:
+                    await registration.__aexit__(None, error, None)
             except FolkmootError as problem:
                 log.warning("instance could not be deregistered, it expires after its TTL: %s", problem)
 
@@ -323,8 +450,68 @@ class Lifecycle(Generic[T]):
 
         await self._disconnect()
 
+    async def _start_in(self, server: Server, addresses: Sequence[Any]) -> None:
+        if self._is_started:
+            raise RuntimeError("lifecycle has already started, use it with one server at a time")
+        if self._override is not None:
+            return
+
+        self._server = server
+        address = await self._public_address(addresses) if self._registers else None
+        await self.load()
+        if address is not None:
+            await self._register(*address)
+        self._start_work()
+        self._warn_of_early_kill()
+
+    async def _register(self, host: str, port: int) -> None:
+        instance = {**self._registration_options, "service": self._service, "host": host, "port": port}
+        # A stand-in gets a copy of these.
+        instance["tags"] = enc.texts(instance.get("tags", ()), "tags")
+        self._registration = await self.client.registry(self._namespace).register(**instance, drain=0)
+        instance["id"] = self._registration.id
+        log.info("registered service=%s id=%s host=%s port=%d", self._service, instance["id"], host, port)
+
+        if (supervisor := self._server.supervisor) is not None:
+            self._handover = Handover(self._server, supervisor, self.client, self._namespace, instance)
+
+    def _start_work(self) -> None:
+        self._is_started = True
+        self._stopped_at = None
+        if self._reader is not None:
+            watch = self._reader.watch()
+            self._releases = (
+                watch,
+                Task("folkmoot-releases", partial(_log_releases, self._config_namespace, watch)),
+            )
+        if not self._is_passive:
+            declarations = self._own_declarations()
+            for recipe in self._recipes:
+                self._tasks[recipe] = Task(recipe.name, partial(recipe.keep_running, declarations))
+
+    def _warn_of_early_kill(self) -> None:
+        if self._server.stop_timeout is None or self._is_passive:
+            return
+        setting, timeout = self._server.stop_timeout
+        grace = max((recipe.grace for recipe in self._recipes), default=0)
+        if timeout <= max(self._drain, grace):
+            log.warning(
+                "%s would kill the worker before its cleanup, raise it or lower drain and grace "
+                "timeout=%gs drain=%gs grace=%gs",
+                *(setting, timeout, self._drain, grace),
+            )
+
+    async def _prepare_stop(self) -> None:
+        """Drain, unless only this worker is replaced. The server must keep serving meanwhile."""
+        if self._handover is not None:
+            await self._handover.wait_for_successors()
+        if self._server.is_replaced:
+            await self._resign()
+        else:
+            await self.drain()
+
     def _declare(self, recipe: _Recipe) -> None:
-        if self._registration is not None:
+        if self._is_started:
             raise RuntimeError(f"lifecycle has already started, declare this earlier name={recipe.name!r}")
         if any(other.name == recipe.name for other in self._recipes):
             raise ValueError(f"another leader or job has this name, choose a new one name={recipe.name!r}")
@@ -335,19 +522,19 @@ class Lifecycle(Generic[T]):
         empty = self.client._native.declarations(self._service, self._namespace)
         return self._declarations.setdefault(os.getpid(), empty)
 
-    def _public_address(self, addresses: tuple[Any, ...]) -> tuple[str | None, int]:
-        """Return the host and port to register. Without a host, ``register`` finds one."""
-        for address in addresses:
-            if isinstance(address, tuple) and self._port in (None, address[1]):
-                return self._host or self._reachable_host(address[0]), address[1]
-        if self._port is None:
+    async def _public_address(self, addresses: Sequence[Any]) -> tuple[str, int]:
+        """Return the host and port to register. Raises ``FailedPrecondition`` if callers can't reach them."""
+        listeners: list[Any] = [address for address in addresses if isinstance(address, tuple)]
+        port: int | None = self._port or next((address[1] for address in listeners), None)
+        if port is None:
             raise ValueError("server listens on no TCP port, pass the one that callers use as port")
-        return self._host, self._port
+        if (host := self._host) is not None:
+            return host, port
 
-    def _reachable_host(self, bound: str) -> str:
-        if bound not in WILDCARD_FAMILIES:
-            return bound
-        return outward_address(self.client._options["endpoints"] or [], WILDCARD_FAMILIES[bound])
+        # Another port than the server's belongs to a proxy or a mapping, whose address is unknown.
+        hosts = [address[0] for address in listeners if address[1] == port]
+        # Only a connection shows whether a socket for IPv6 also accepts IPv4.
+        return await settle(self.client._native.advertised_host(hosts, port if "::" in hosts else None)), port
 
     async def _resign(self) -> float:
         """Stop all leaders and jobs, wait briefly for the leaders, and return the time of the first call."""
@@ -362,6 +549,11 @@ class Lifecycle(Generic[T]):
         return self._stopped_at
 
     async def _disconnect(self) -> None:
+        if self._releases is not None:
+            (watch, task), self._releases = self._releases, None
+            watch.stop()
+            task.cancel()
+            await task.join(RESIGN_WAIT)
         if self._reader is not None:
             self._reader.stop()
             self._reader = None

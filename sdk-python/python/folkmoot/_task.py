@@ -57,6 +57,11 @@ def as_work(work: Callable[[A], Awaitable[object]]) -> Callable[[A], Awaitable[o
     return run
 
 
+async def pause(seconds: float) -> None:
+    """Let other tasks run for a while."""
+    await asyncio.sleep(seconds)
+
+
 def load_on_demand(load: Callable[[], object]) -> None:
     """Fail, because a property cannot wait in an event loop."""
     del load

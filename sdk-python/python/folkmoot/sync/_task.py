@@ -5,6 +5,7 @@ from __future__ import annotations
 import inspect
 import sys
 import threading
+import time
 from collections.abc import Callable, Generator
 from contextlib import contextmanager
 from contextvars import ContextVar
@@ -99,6 +100,11 @@ def as_work(work: Callable[[A], object]) -> Callable[[A], object]:
                 database.connections.close_all()
 
     return run
+
+
+def pause(seconds: float) -> None:
+    """Let other threads run for a while."""
+    time.sleep(seconds)
 
 
 def load_on_demand(load: Callable[[], object]) -> None:
