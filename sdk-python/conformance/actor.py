@@ -124,6 +124,9 @@ async def opening(actor: Actor, op: str, a: Args) -> tuple[Open, Args] | None:
     if client is None:
         return None
 
+    cache_dir = actor.folder if a.get("cache") else None
+    max_age = a.get("cache_max_age")
+
     def registry() -> folkmoot.Registry:
         return client.registry(a.get("namespace", ""), zone=a.get("zone", "")).matching(**a.get("filter", {}))
 
@@ -158,7 +161,10 @@ async def opening(actor: Actor, op: str, a: Args) -> tuple[Open, Args] | None:
             client.watch(keys(a), from_revision=a.get("from"), prev=a.get("prev", False)),
             batch,
         ),
-        "registry.subscribe": lambda: (registry().subscribe(a.get("service", "")), service_event),
+        "registry.subscribe": lambda: (
+            registry().subscribe(a.get("service", ""), cache_dir=cache_dir, cache_max_age=max_age),
+            service_event,
+        ),
         "registry.subscribe_all": lambda: (registry().subscribe_all(), service_event),
     }
     if op in streams:
@@ -182,7 +188,9 @@ async def opening(actor: Actor, op: str, a: Args) -> tuple[Open, Args] | None:
         }
     if op == "registry.balancer":
         policy = a.get("policy") or "round_robin"
-        return Open("balancer", await registry().balancer(a.get("service", ""), policy)), {}
+        service = a.get("service", "")
+        balancer = await registry().balancer(service, policy, cache_dir=cache_dir, cache_max_age=max_age)
+        return Open("balancer", balancer), {}
     if op == "config.open":
         config = await client.config(a.get("namespace", "")).typed(
             Settings,
@@ -190,7 +198,7 @@ async def opening(actor: Actor, op: str, a: Args) -> tuple[Open, Args] | None:
             profiles=a.get("profiles", []),
             labels=a.get("attrs"),
             initial_timeout=float(a.get("initial_timeout", 5)),
-            cache_dir=actor.folder if a.get("cache") else None,
+            cache_dir=cache_dir,
             validate=sensible if a.get("validate") else None,
         )
         return Open("config", config, config.events(), config_event), {}

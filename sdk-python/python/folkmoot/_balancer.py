@@ -94,7 +94,7 @@ class Pick:
 
     def __init__(self, pick: native.Pick) -> None:
         self._native = pick
-        self._instance = conv.instance(pick.instance())
+        self._instance: Instance | None = None
 
     def __repr__(self) -> str:
         return f"Pick({self.addr!r})"
@@ -102,12 +102,15 @@ class Pick:
     @property
     def instance(self) -> Instance:
         """The picked instance."""
+        # Building it takes longer than the pick, and most callers need only the address.
+        if self._instance is None:
+            self._instance = conv.instance(self._native.instance())
         return self._instance
 
     @property
     def addr(self) -> str:
         """The address of the instance, as ``host:port``."""
-        return self._instance.addr
+        return self._native.addr()
 
     def done(self, success: bool, latency: float | None = None) -> None:
         """Report the result of the call. ``latency`` (seconds) defaults to the time since the pick."""
@@ -128,7 +131,7 @@ class Pick:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         # A cancellation or Ctrl-C is not a failure of the instance.
-        self.done(error is None or not isinstance(error, Exception))
+        self._native.finish(not isinstance(error, Exception), None)
 
 
 class Balancer:

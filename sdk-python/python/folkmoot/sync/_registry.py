@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from types import TracebackType
@@ -190,22 +191,50 @@ class Registry:
         """Return the current instances of a service."""
         return run(Call(self._native.resolve(enc.text(service, "service")), conv.instances))
 
-    def subscribe(self, service: str) -> ServiceWatch:
-        """Watch the instances of a service."""
+    def _cached(self, folder: object, max_age: object) -> native.Registry:
+        seconds = enc.optional_seconds(max_age, "cache_max_age")
+        return self._native.cached(enc.folder(folder, "cache_dir"), seconds)
+
+    def subscribe(
+        self,
+        service: str,
+        *,
+        cache_dir: str | os.PathLike[str] | None = None,
+        cache_max_age: float | None = None,
+    ) -> ServiceWatch:
+        """Watch the instances of a service. The options are those of ``balancer``."""
         name = enc.text(service, "service")
-        return ServiceWatch(lambda: self._native.subscribe(name), conv.service_event)
+        registry = self._cached(cache_dir, cache_max_age)
+        return ServiceWatch(lambda: registry.subscribe(name), conv.service_event)
 
     def services(self) -> tuple[str, ...]:
         """Return the sorted names of the services that have an instance."""
         return run(Call(self._native.services(), same))
 
-    def subscribe_all(self) -> ServiceWatch:
-        """Watch the instances of all services of the namespace."""
-        return ServiceWatch(self._native.subscribe_all, conv.service_event)
+    def subscribe_all(
+        self,
+        *,
+        cache_dir: str | os.PathLike[str] | None = None,
+        cache_max_age: float | None = None,
+    ) -> ServiceWatch:
+        """Watch the instances of all services of the namespace. The options are those of ``balancer``."""
+        return ServiceWatch(self._cached(cache_dir, cache_max_age).subscribe_all, conv.service_event)
 
-    def balancer(self, service: str, policy: Policy = "round_robin") -> Balancer:
-        """Return a balancer for a service."""
-        pending = self._native.balancer(enc.text(service, "service"), _policy(policy))
+    def balancer(
+        self,
+        service: str,
+        policy: Policy = "round_robin",
+        *,
+        cache_dir: str | os.PathLike[str] | None = None,
+        cache_max_age: float | None = None,
+    ) -> Balancer:
+        """Return a balancer for a service.
+
+        ``cache_dir`` is a directory for the instances, which are used if the store does not answer at the
+        start. They are used for ``cache_max_age`` seconds after they were last current; an hour by default.
+        """
+        registry = self._cached(cache_dir, cache_max_age)
+        pending = registry.balancer(enc.text(service, "service"), _policy(policy))
         return Balancer(run(Call(pending, same)))
 
 
