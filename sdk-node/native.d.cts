@@ -31,6 +31,7 @@ export declare class Auth {
 export declare class Balancer {
   pick(key?: Buffer | undefined | null): Pick
   instances(): Array<Instance>
+  httpCall(method: string, hasIdempotencyKey: boolean, hashKey?: Buffer | undefined | null, attempts?: number | undefined | null): HttpCall
 }
 
 export declare class Claims {
@@ -130,9 +131,9 @@ export declare class ConfigStream {
   ready(cancel?: number | undefined | null): Promise<undefined>
   /** Calls the function once, when there is an item or the stream has ended. Does not keep the process alive. */
   readyWeak(callback: () => void): void
-  take(): ConfigEvent | null
   done(): boolean
   stop(): void
+  take(): ConfigEvent | null
 }
 
 export declare class Declarations {
@@ -167,13 +168,24 @@ export declare class Held {
   onLost(callback: (arg: string) => void): void
 }
 
+export declare class HttpCall {
+  static connectTimeoutMs(): number
+  target(): HttpTarget | null
+  isRepeatable(): boolean
+  failed(failure: string, callerMs: number, canResend: boolean): boolean
+  responded(status: number): boolean
+  bodyFailed(failure: string, callerMs: number, body: HttpBody): void
+  finish(): void
+  describe(service: string, cause: string): string
+}
+
 export declare class LeaderStream {
   ready(cancel?: number | undefined | null): Promise<undefined>
   /** Calls the function once, when there is an item or the stream has ended. Does not keep the process alive. */
   readyWeak(callback: () => void): void
-  take(): LeaderEvent | null
   done(): boolean
   stop(): void
+  take(): LeaderEvent | null
 }
 
 export declare class Mutex {
@@ -208,14 +220,15 @@ export declare class RegistrationStream {
   ready(cancel?: number | undefined | null): Promise<undefined>
   /** Calls the function once, when there is an item or the stream has ended. Does not keep the process alive. */
   readyWeak(callback: () => void): void
-  take(): RegistrationEvent | null
   done(): boolean
   stop(): void
+  take(): RegistrationEvent | null
 }
 
 export declare class Registry {
   register(register: RegisterIn, check?: ((arg: number) => void) | undefined | null, cancel?: number | undefined | null): Promise<Registration>
   matching(version: string | undefined | null, zone: string | undefined | null, tags: Array<string>, attrs: Record<string, string>): Registry
+  cached(dir?: string | undefined | null, maxAgeMs?: number | undefined | null): Registry
   resolve(service: string, cancel?: number | undefined | null): Promise<Array<Instance>>
   subscribe(service: string, cancel?: number | undefined | null): Promise<ServiceStream>
   services(cancel?: number | undefined | null): Promise<Array<string>>
@@ -227,9 +240,9 @@ export declare class ServiceStream {
   ready(cancel?: number | undefined | null): Promise<undefined>
   /** Calls the function once, when there is an item or the stream has ended. Does not keep the process alive. */
   readyWeak(callback: () => void): void
-  take(): ServiceEvent | null
   done(): boolean
   stop(): void
+  take(): ServiceEvent | null
 }
 
 export declare class Session {
@@ -249,18 +262,18 @@ export declare class SnapshotStream {
   ready(cancel?: number | undefined | null): Promise<undefined>
   /** Calls the function once, when there is an item or the stream has ended. Does not keep the process alive. */
   readyWeak(callback: () => void): void
-  take(): Buffer | null
   done(): boolean
   stop(): void
+  take(): Buffer | null
 }
 
 export declare class StateStream {
   ready(cancel?: number | undefined | null): Promise<undefined>
   /** Calls the function once, when there is an item or the stream has ended. Does not keep the process alive. */
   readyWeak(callback: () => void): void
-  take(): string | null
   done(): boolean
   stop(): void
+  take(): string | null
 }
 
 export declare class Stm {
@@ -271,7 +284,7 @@ export declare class Stm {
 }
 
 export declare class View {
-  get(key: Buffer): KeyValue | null
+  get(key: Buffer): Array<Buffer>
   snapshot(): ViewSnapshot
   waitFor(revision: bigint, timeoutMs?: number | undefined | null, cancel?: number | undefined | null): Promise<undefined>
   stop(): void
@@ -281,9 +294,9 @@ export declare class WatchStream {
   ready(cancel?: number | undefined | null): Promise<undefined>
   /** Calls the function once, when there is an item or the stream has ended. Does not keep the process alive. */
   readyWeak(callback: () => void): void
-  take(): WatchBatch | null
   done(): boolean
   stop(): void
+  takeBatches(batchesMax: number): Batches
 }
 
 export interface AcquireIn {
@@ -296,6 +309,8 @@ export interface Activity {
   clients: Array<ClientActivity>
   prefixes: Array<PrefixActivity>
 }
+
+export declare function advertisedHost(client: Client, listening: Array<string>, port?: number | undefined | null, cancel?: number | undefined | null): Promise<string>
 
 export interface Alarm {
   memberId: bigint
@@ -312,6 +327,13 @@ export declare function answerCandidate(number: number, refusal?: string | undef
 
 /** Returns the result of a health check. Only the first result for a request has an effect. */
 export declare function answerProbe(number: number, health: string, reason: string): void
+
+/** The batches that a watch had received. */
+export interface Batches {
+  chunks: Array<Buffer>
+  /** The error that has ended the watch after them. */
+  error?: string
+}
 
 export declare function cancelDrop(number: number): void
 
@@ -417,18 +439,12 @@ export interface DeleteIn {
 export interface DeleteOut {
   header: Header
   deleted: bigint
-  prev: Array<KeyValue>
+  prev: Array<Buffer>
 }
 
 export interface Document {
   id: number
   json: string
-}
-
-export interface Event {
-  isDelete: boolean
-  kv: KeyValue
-  prev?: KeyValue
 }
 
 export interface GetIn {
@@ -449,7 +465,7 @@ export interface GetIn {
 
 export interface GetOut {
   header: Header
-  kvs: Array<KeyValue>
+  kvs: Array<Buffer>
   more: boolean
   count: bigint
 }
@@ -465,6 +481,19 @@ export interface Header {
   memberId: bigint
   revision: bigint
   raftTerm: bigint
+}
+
+export interface HttpBody {
+  hasLength: boolean
+  contentType: string
+  pauseMs: number
+  longestPauseMs: number
+}
+
+export interface HttpTarget {
+  id: string
+  host: string
+  port: number
 }
 
 export interface Instance {
@@ -535,15 +564,6 @@ export interface Keys {
   end?: Buffer
 }
 
-export interface KeyValue {
-  key: Buffer
-  value: Buffer
-  createRevision: bigint
-  modRevision: bigint
-  version: bigint
-  lease: bigint
-}
-
 export interface KeyVersion {
   revision: bigint
   value?: Buffer
@@ -576,6 +596,16 @@ export interface LeaseTtl {
   grantedMs: number
   remainingMs: number
   keys: Array<Buffer>
+}
+
+export declare function lifecycleVariables(): LifecycleVariables
+
+export interface LifecycleVariables {
+  host?: string
+  port?: number
+  /** In seconds. */
+  drain?: number
+  passive: boolean
 }
 
 export interface LockStatus {
@@ -675,7 +705,7 @@ export interface PutIn {
 
 export interface PutOut {
   header: Header
-  prev?: KeyValue
+  prev: Array<Buffer>
 }
 
 /** The puts that have completed since the last call of `take`. */
@@ -794,12 +824,7 @@ export interface TxnOut {
 export interface ViewSnapshot {
   revision: bigint
   stale: boolean
-  kvs: Array<KeyValue>
-}
-
-export interface WatchBatch {
-  revision: bigint
-  events: Array<Event>
+  kvs: Array<Buffer>
 }
 
 export interface WatchIn {

@@ -6,7 +6,7 @@ use napi_derive::napi;
 
 use super::call::{buffer, bytes, call, fail, maybe_millis, signed};
 use super::kv::{
-    DeleteIn, DeleteOut, GetIn, GetOut, Header, PutIn, PutOut, TxnIn, TxnOut, WatchBatch, WatchIn, unknown,
+    Batches, DeleteIn, DeleteOut, GetIn, GetOut, Header, PutIn, PutOut, TxnIn, TxnOut, WatchIn, unknown,
 };
 use super::stream::stream;
 
@@ -40,7 +40,15 @@ pub struct ConnectIn {
     pub environment: Option<String>,
 }
 
-stream!(WatchStream(WatchStream) -> WatchBatch, WatchBatch::from);
+stream!(WatchStream(WatchStream));
+
+#[napi]
+impl WatchStream {
+    #[napi]
+    pub fn take_batches(&self, batches_max: u32) -> Batches {
+        Batches::take(&self.0, batches_max)
+    }
+}
 stream!(SnapshotStream(SnapshotStream) -> Buffer, |piece| buffer(&piece));
 
 #[napi]

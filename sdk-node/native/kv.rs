@@ -4,7 +4,8 @@ use folkmoot_bridge as bridge;
 use napi::bindgen_prelude::*;
 use napi_derive::napi;
 
-use super::call::{buffer, bytes, maybe_signed, signed};
+use super::call::{buffer, bytes, maybe_signed, signed, text};
+use super::packed::{Chunks, pack};
 
 pub fn unknown(what: &str, value: &str) -> Error {
     Error::new(Status::InvalidArg, format!("unknown {what} value={value:?}"))
@@ -228,56 +229,29 @@ impl From<bridge::Header> for Header {
 }
 
 #[napi(object)]
-pub struct KeyValue {
-    pub key: Buffer,
-    pub value: Buffer,
-    pub create_revision: BigInt,
-    pub mod_revision: BigInt,
-    pub version: BigInt,
-    pub lease: BigInt,
-}
-
-impl From<bridge::KeyValue> for KeyValue {
-    fn from(kv: bridge::KeyValue) -> Self {
-        Self {
-            key: buffer(&kv.key),
-            value: buffer(&kv.value),
-            create_revision: kv.create_revision.into(),
-            mod_revision: kv.mod_revision.into(),
-            version: kv.version.into(),
-            lease: kv.lease.into(),
-        }
-    }
-}
-
-fn kvs(kvs: Vec<bridge::KeyValue>) -> Vec<KeyValue> {
-    kvs.into_iter().map(Into::into).collect()
-}
-
-#[napi(object)]
 pub struct GetOut {
     pub header: Header,
-    pub kvs: Vec<KeyValue>,
+    pub kvs: Vec<Buffer>,
     pub more: bool,
     pub count: BigInt,
 }
 
 impl From<bridge::GetResponse> for GetOut {
     fn from(response: bridge::GetResponse) -> Self {
-        let bridge::GetResponse { header, kvs: found, more, count } = response;
-        Self { header: header.into(), kvs: kvs(found), more, count: count.into() }
+        let bridge::GetResponse { header, kvs, more, count } = response;
+        Self { header: header.into(), kvs: pack(kvs), more, count: count.into() }
     }
 }
 
 #[napi(object)]
 pub struct PutOut {
     pub header: Header,
-    pub prev: Option<KeyValue>,
+    pub prev: Vec<Buffer>,
 }
 
 impl From<bridge::PutResponse> for PutOut {
     fn from(response: bridge::PutResponse) -> Self {
-        Self { header: response.header.into(), prev: response.prev.map(Into::into) }
+        Self { header: response.header.into(), prev: pack(response.prev) }
     }
 }
 
@@ -285,12 +259,12 @@ impl From<bridge::PutResponse> for PutOut {
 pub struct DeleteOut {
     pub header: Header,
     pub deleted: BigInt,
-    pub prev: Vec<KeyValue>,
+    pub prev: Vec<Buffer>,
 }
 
 impl From<bridge::DeleteResponse> for DeleteOut {
     fn from(response: bridge::DeleteResponse) -> Self {
-        Self { header: response.header.into(), deleted: response.deleted.into(), prev: kvs(response.prev) }
+        Self { header: response.header.into(), deleted: response.deleted.into(), prev: pack(response.prev) }
     }
 }
 
@@ -379,26 +353,31 @@ impl TryFrom<&WatchIn> for bridge::WatchOptions {
     }
 }
 
+/// The batches that a watch had received.
 #[napi(object)]
-pub struct Event {
-    pub is_delete: bool,
-    pub kv: KeyValue,
-    pub prev: Option<KeyValue>,
+pub struct Batches {
+    pub chunks: Vec<Buffer>,
+    /// The error that has ended the watch after them.
+    pub error: Option<String>,
 }
 
-#[napi(object)]
-pub struct WatchBatch {
-    pub revision: BigInt,
-    pub events: Vec<Event>,
-}
-
-impl From<bridge::WatchBatch> for WatchBatch {
-    fn from(batch: bridge::WatchBatch) -> Self {
-        let event = |event: bridge::Event| Event {
-            is_delete: event.kind == bridge::EventKind::Delete,
-            kv: event.kv.into(),
-            prev: event.prev.map(Into::into),
-        };
-        Self { revision: batch.revision.into(), events: batch.events.into_iter().map(event).collect() }
+impl Batches {
+    /// Takes up to `batches_max` batches, and stops early when they have filled a chunk.
+    pub fn take(stream: &bridge::WatchStream, batches_max: u32) -> Self {
+        let mut chunks = Chunks::default();
+        let mut error = None;
+        for _ in 0..batches_max {
+            match stream.take() {
+                Ok(Some(batch)) => chunks.push_batch(&batch),
+                end => {
+                    error = end.err().as_ref().map(text);
+                    break;
+                }
+            }
+            if chunks.has_full_chunk() {
+                break;
+            }
+        }
+        Self { chunks: chunks.finish(), error }
     }
 }

@@ -23,6 +23,7 @@ mod kv;
 mod lifecycle;
 mod log;
 mod metrics;
+mod packed;
 mod puts;
 mod recipes;
 mod registry;

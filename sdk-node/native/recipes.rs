@@ -4,9 +4,10 @@ use folkmoot_bridge as bridge;
 use napi::bindgen_prelude::*;
 use napi_derive::napi;
 
-use super::call::{buffer, bytes, call, each, fail, maybe_millis, signed};
+use super::call::{buffer, bytes, call, fail, maybe_millis, signed};
 use super::client::Client;
-use super::kv::{KeyValue, unknown};
+use super::kv::unknown;
+use super::packed::pack;
 use super::registry::health_check;
 use super::session::{AcquireIn, Held};
 
@@ -279,7 +280,7 @@ impl Claims {
 pub struct ViewSnapshot {
     pub revision: BigInt,
     pub stale: bool,
-    pub kvs: Vec<KeyValue>,
+    pub kvs: Vec<Buffer>,
 }
 
 #[napi]
@@ -288,8 +289,8 @@ pub struct View(bridge::View);
 #[napi]
 impl View {
     #[napi]
-    pub fn get(&self, key: Buffer) -> Result<Option<KeyValue>> {
-        Ok(self.0.get(bytes(&key)).map_err(fail)?.map(KeyValue::from))
+    pub fn get(&self, key: Buffer) -> Result<Vec<Buffer>> {
+        Ok(pack(self.0.get(bytes(&key)).map_err(fail)?))
     }
 
     #[napi]
@@ -298,7 +299,7 @@ impl View {
         Ok(ViewSnapshot {
             revision: snapshot.revision.into(),
             stale: snapshot.stale,
-            kvs: each(snapshot.kvs),
+            kvs: pack(snapshot.kvs),
         })
     }
 

@@ -1,8 +1,19 @@
 //! Streams with the methods `ready` and `take`.
 
-/// Defines a JavaScript class that wraps a `folkmoot-bridge` stream.
+/// Defines a JavaScript class that wraps a `folkmoot-bridge` stream. Without an item type, it has no `take`.
 macro_rules! stream {
     ($name:ident($stream:ident) -> $item:ty, $into:expr) => {
+        stream!($name($stream));
+
+        #[napi_derive::napi]
+        impl $name {
+            #[napi]
+            pub fn take(&self) -> napi::Result<Option<$item>> {
+                Ok(self.0.take().map_err($crate::call::fail)?.map($into))
+            }
+        }
+    };
+    ($name:ident($stream:ident)) => {
         #[napi_derive::napi]
         pub struct $name(pub(crate) folkmoot_bridge::$stream);
 
@@ -30,11 +41,6 @@ macro_rules! stream {
                     callback.call((), napi::threadsafe_function::ThreadsafeFunctionCallMode::NonBlocking);
                 });
                 Ok(())
-            }
-
-            #[napi]
-            pub fn take(&self) -> napi::Result<Option<$item>> {
-                Ok(self.0.take().map_err($crate::call::fail)?.map($into))
             }
 
             #[napi]

@@ -28,6 +28,7 @@ import {
 import * as kv from './kv.js'
 import { checkLogger, type Logger, useLogger } from './log.js'
 import { callerOf, LockGuard, type LockOptions, scoped } from './mutex.js'
+import type { Unpacker } from './packed.js'
 import { put as plainPut } from './puts.js'
 import {
   type ClaimOptions,
@@ -47,6 +48,7 @@ import { Session } from './session.js'
 import type { Activity, KeyVersion, LockStatus } from './status.js'
 import { opened, type Stream, type StreamOptions } from './stream.js'
 import { tracing } from './tracing.js'
+import { WatchBatches } from './watch.js'
 
 /**
  * TLS settings. Each file can also be given as PEM text. Files are read when the client is created, and again
@@ -352,7 +354,7 @@ export class Client implements AsyncDisposable {
   /** Deletes one key or a range of keys. The request is sent once, like a put. */
   async delete(keys: kv.KeysLike, options?: kv.DeleteOptions & CallOptions): Promise<kv.DeleteResult> {
     const del = kv.deleteIn(keys, options)
-    return call(options, (cancel) => this.#native.delete(del, cancel))
+    return kv.deleteResult(await call(options, (cancel) => this.#native.delete(del, cancel)))
   }
   /** Creates a transaction. */
   txn(): kv.Txn {
@@ -396,7 +398,9 @@ export class Client implements AsyncDisposable {
         check.whole('buffer.bytes', buffer.bytes, 1, 0xffff_ffff),
       ),
     }
-    return opened(o, (cancel) => this.#native.watch(watch, cancel), kv.watchBatch)
+    const open = async (cancel: number | undefined) =>
+      new WatchBatches(await this.#native.watch(watch, cancel))
+    return opened(o, open, (taken: Unpacker) => taken.batch())
   }
 
   /** Opens a session. */

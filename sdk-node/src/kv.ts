@@ -5,6 +5,7 @@ import { type CallOptions, call } from './call.js'
 import type { Bytes, Int64 } from './check.js'
 import * as check from './check.js'
 import { withJson } from './json.js'
+import { firstKeyValue, keyValues } from './packed.js'
 
 /** A set of keys; see {@link prefix}, {@link range}, {@link from} and {@link all}. */
 export class Keys {
@@ -356,21 +357,23 @@ class FencedTxn extends Txn {}
 
 /** @internal */
 export function getResult(out: native.GetOut): GetResult {
-  return iterable(
-    { header: out.header, kvs: out.kvs, kv: out.kvs[0], more: out.more, count: out.count },
-    out.kvs,
-  )
+  const kvs = keyValues(out.kvs)
+  return iterable({ header: out.header, kvs, kv: kvs[0], more: out.more, count: out.count }, kvs)
 }
 /** @internal */
 export function putResult(out: native.PutOut): PutResult {
-  return { header: out.header, prev: out.prev ?? undefined }
+  return { header: out.header, prev: firstKeyValue(out.prev) }
+}
+/** @internal */
+export function deleteResult(out: native.DeleteOut): DeleteResult {
+  return withJson({ header: out.header, deleted: out.deleted, prev: keyValues(out.prev) })
 }
 /** @internal */
 export function txnResult(out: native.TxnOut): TxnResult {
   const responses = out.responses.map((response): OpResult => {
     if (response.get) return { op: 'get', ...getResult(response.get) }
     if (response.put) return { op: 'put', ...putResult(response.put) }
-    if (response.delete) return { op: 'delete', ...response.delete }
+    if (response.delete) return { op: 'delete', ...deleteResult(response.delete) }
     const within = response.txn?.[0]
     if (within) return { op: 'txn', ...txnResult(within) }
     throw new TypeError('unknown kind of response')
@@ -401,18 +404,6 @@ export interface WatchBatch extends Iterable<WatchEvent> {
   revision: bigint
   /** In the order of the transaction; empty in a progress notification. */
   events: WatchEvent[]
-}
-
-/** @internal */
-export function watchBatch(out: native.WatchBatch): WatchBatch {
-  const events = out.events.map(
-    (event): WatchEvent => ({
-      type: event.isDelete ? 'delete' : 'put',
-      kv: event.kv,
-      prev: event.prev ?? undefined,
-    }),
-  )
-  return iterable({ revision: out.revision, events }, events)
 }
 
 function iterable<R, T>(result: R, items: T[]): R & Iterable<T> {

@@ -5,7 +5,9 @@ import { atOnce, type CallOptions, call } from './call.js'
 import type { Bytes, Int64 } from './check.js'
 import * as check from './check.js'
 import { finish, Held, reject, release, type WaitOptions } from './held.js'
+import { withJson } from './json.js'
 import type { KeyValue } from './kv.js'
+import { firstKeyValue, keyValues } from './packed.js'
 
 /** Options of calls that claim work. */
 export interface ClaimOptions extends CallOptions {
@@ -162,11 +164,12 @@ export class View implements Disposable {
   }
   /** Returns one key, or `undefined`. The key includes the prefix. Sends no request. */
   get(key: Bytes): KeyValue | undefined {
-    return atOnce(() => this.#native.get(check.bytes('key', key))) ?? undefined
+    return firstKeyValue(atOnce(() => this.#native.get(check.bytes('key', key))))
   }
   /** Returns all keys at one revision. Sends no request. */
   snapshot(): ViewSnapshot {
-    return atOnce(() => this.#native.snapshot())
+    const { revision, stale, kvs } = atOnce(() => this.#native.snapshot())
+    return withJson({ revision, stale, kvs: keyValues(kvs) })
   }
   /** Waits until the view has reached a revision, such as that of a write. */
   async waitFor(revision: Int64, options?: WaitOptions): Promise<void> {

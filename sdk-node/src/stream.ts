@@ -31,6 +31,8 @@ export class Stream<T> implements AsyncIterableIterator<T>, AsyncDisposable {
   readonly #ref: boolean
   readonly #abort: () => void
   #turn: Promise<unknown> = Promise.resolve()
+  /** Number of reads that run or wait for their turn. */
+  #reads = 0
 
   /** @internal */
   constructor(native: NativeStream<unknown>, map: (item: never) => T, options?: StreamOptions) {
@@ -51,10 +53,13 @@ export class Stream<T> implements AsyncIterableIterator<T>, AsyncDisposable {
       const abort = () => reject(signal?.reason)
       signal?.throwIfAborted()
       if (signal !== undefined) onAbort(signal, abort)
+      this.#reads++
       this.#turn = this.#turn.then(() => {
         // From here on, `#read` handles the signal, so that an event that it has taken is not lost.
         signal?.removeEventListener('abort', abort)
-        return this.#read(options).then(resolve, reject)
+        return this.#read(options)
+          .finally(() => this.#reads--)
+          .then(resolve, reject)
       })
     })
   }
@@ -109,7 +114,10 @@ export class Stream<T> implements AsyncIterableIterator<T>, AsyncDisposable {
    */
   async next(options?: CallOptions): Promise<IteratorResult<T, undefined>> {
     check.known('options of next', options, ['signal'])
-    const value = await this.read(options)
+    // Waiting for its turn would cost a backlog of events more than all other work.
+    const isFirstInLine = options === undefined && this.#reads === 0 && !this.#signal?.aborted
+    const received = isFirstInLine ? this.tryRead() : undefined
+    const value = received === undefined ? await this.read(options) : received
     return value === undefined ? { done: true, value: undefined } : { done: false, value }
   }
 

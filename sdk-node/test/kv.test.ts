@@ -11,7 +11,7 @@ import {
   prefix,
   range,
 } from 'folkmoot'
-import { ETCD, FOLKMOOT, Store } from './support.js'
+import { ETCD, FOLKMOOT, random, Store } from './support.js'
 
 for (const program of [FOLKMOOT, ETCD]) {
   describe(program === ETCD ? 'etcd' : 'folkmoot', () => {
@@ -141,6 +141,33 @@ for (const program of [FOLKMOOT, ETCD]) {
       assert.ok(bytes > 1000, `${bytes}`)
     })
 
+    test('keys of any size arrive whole in reads, deletions and watches', async () => {
+      const chance = random(3)
+      const sizes = [0, 1, 100, 5000, 32_700, 70_000]
+      const expected = []
+      for (let n = 10; n < 70; n++) {
+        const key = Buffer.from(`sizes/${n}`)
+        const value = Buffer.alloc(sizes[Math.floor(chance() * sizes.length)] ?? 0, n)
+        const { revision } = (await client.put(key, value)).header
+        expected.push({ key, value, createRevision: revision, modRevision: revision, version: 1n, lease: 0n })
+      }
+
+      assert.deepEqual((await client.get(prefix('sizes/'))).kvs, expected)
+      assert.deepEqual((await client.delete(prefix('sizes/'), { prev: true })).prev, expected)
+
+      const fromRevision = expected[0]?.modRevision
+      const watch = await client.watch(prefix('sizes/'), { fromRevision, prev: true })
+      for (const kv of expected) {
+        const events = [{ type: 'put', kv, prev: undefined }]
+        assert.deepEqual(await watch.read(), { revision: kv.modRevision, events })
+      }
+      const deletions = [...((await watch.read()) ?? [])]
+      assert.deepEqual(
+        deletions.map(({ type, prev }) => [type, prev]),
+        expected.map((kv) => ['delete', kv]),
+      )
+      watch.close()
+    })
     test('an empty key and too many operations are rejected with their codes', async () => {
       await assert.rejects(client.put('', 'x'), { code: 'INVALID_ARGUMENT', maybeApplied: false })
       const txn = client.txn()

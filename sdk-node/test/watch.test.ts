@@ -179,6 +179,31 @@ test('a watch from a compacted revision fails with CompactedError', async () => 
   assert.deepEqual(await watch.next(), { done: true, value: undefined })
 })
 
+test('a backlog is delivered in order before its error, and not after a close', async () => {
+  const { revision } = (await client.put('w/backlog', '0')).header
+  for (let n = 1; n < 100; n++) await client.put('w/backlog', `${n}`)
+
+  const buffer = { batches: 10, bytes: 1 << 20 }
+  const full = await client.watch('w/backlog', { fromRevision: revision, buffer, failWhenFull: true })
+  // The backlog arrives in one response, which overflows the first watch's buffer.
+  const closed = await client.watch('w/backlog', { fromRevision: revision })
+  assert.equal((await closed.read())?.revision, revision)
+  closed.close()
+  assert.equal(await closed.read(), undefined)
+
+  const got: bigint[] = []
+  await assert.rejects(
+    async () => {
+      for await (const batch of full) got.push(batch.revision - revision)
+    },
+    { code: 'OVERFLOW' },
+  )
+  assert.deepEqual(
+    got,
+    Array.from({ length: Math.max(got.length, 10) }, (_, n) => BigInt(n)),
+  )
+})
+
 test('a watch continues after a restart of the server', async () => {
   const watch = await client.watch(prefix('w/restart/'))
   await client.put('w/restart/a', '1')
