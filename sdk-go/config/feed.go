@@ -18,9 +18,6 @@ import (
 	"github.com/folkmoot/folkmoot/sdk-go/internal/store"
 )
 
-// debouncesMax is the number of periods after which changes that keep arriving are delivered.
-const debouncesMax = 10
-
 // content is a configuration as it is stored.
 type content struct {
 	layers layers
@@ -59,6 +56,7 @@ type feed struct {
 	// views has one element for each namespace, or none.
 	views     []*store.View
 	sightings sightings
+	debouncer debouncer
 	backoff   store.Backoff
 	retryLog  store.RetryLog
 }
@@ -164,7 +162,7 @@ func (f *feed) follow(ctx context.Context) error {
 			f.send(ctx, update{isStale: true})
 		// The configuration may have changed during an outage, so it is read before it counts as fresh.
 		case store.Changed, store.Fresh:
-			if err := f.settle(ctx); err != nil {
+			if err := f.settle(ctx, event); err != nil {
 				return err
 			}
 			f.backoff.Reset()
@@ -181,14 +179,18 @@ func (f *feed) send(ctx context.Context, message update) {
 	}
 }
 
-// settle waits until no event has arrived for one debounce period (CF-5).
-func (f *feed) settle(ctx context.Context) error {
-	for start := time.Now(); time.Since(start)/debouncesMax < f.debounce; {
-		if event, err := f.nextEvent(ctx, time.After(f.debounce)); event == nil {
-			return err
+// settle collects the events after this one, for as long as the debouncer waits for them.
+func (f *feed) settle(ctx context.Context, event *store.ViewEvent) (err error) {
+	f.debouncer.begin()
+	start := time.Now()
+	for event != nil {
+		wait := f.debouncer.record(causeOf(event, f.namespaces), time.Now())
+		if time.Since(start)/debouncesMax >= f.debouncer.period {
+			return nil
 		}
+		event, err = f.nextEvent(ctx, time.After(wait))
 	}
-	return nil
+	return err
 }
 
 // nextEvent waits for an event of any view. It returns nil at the timeout.

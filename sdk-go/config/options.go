@@ -17,7 +17,6 @@ import (
 
 const (
 	defaultInitialTimeout = 5 * time.Second
-	defaultDebounce       = 50 * time.Millisecond
 )
 
 // An Option changes how [Watch] reads a namespace.
@@ -38,7 +37,7 @@ type options struct {
 	cacheDir       string
 	keyFile        string
 	initialTimeout time.Duration
-	debounce       time.Duration
+	debounce       debouncer
 	id             string
 	labels         []map[string]string
 	restart        *RollingRestart
@@ -100,10 +99,10 @@ func WithInitialTimeout(timeout time.Duration) Option {
 	return func(o *options) { o.initialTimeout = timeout }
 }
 
-// WithDebounce sets the quiet period after which changes are applied together; 50 ms by default. Changes that keep
-// arriving are applied after ten periods.
+// WithDebounce sets the quiet period after which changes are applied together. By default it is 50 ms, and a release
+// that follows a quiet period is applied at once. Changes that keep arriving are applied after ten periods.
 func WithDebounce(period time.Duration) Option {
-	return func(o *options) { o.debounce = period }
+	return func(o *options) { o.debounce = debouncer{period: period, isChosen: true} }
 }
 
 // WithID sets the id under which the reader reports, and by which a rollout to a percentage selects it. It should
@@ -146,7 +145,7 @@ type settings struct {
 func newSettings(connection *store.Store, namespace string, list []Option) (*settings, error) {
 	s := &settings{store: connection, name: namespace}
 	s.initialTimeout = defaultInitialTimeout
-	s.debounce = defaultDebounce
+	s.debounce.period = defaultDebounce
 	for _, option := range list {
 		if option == nil {
 			return nil, store.Invalid("option is nil, leave it out")
@@ -191,8 +190,8 @@ func (s *settings) check() error {
 	switch restart := s.restart; {
 	case s.initialTimeout < 0:
 		return store.Invalid("initial timeout must not be negative initial_timeout=%s", s.initialTimeout)
-	case s.debounce < 0:
-		return store.Invalid("debounce period must not be negative debounce=%s", s.debounce)
+	case s.debounce.period < 0:
+		return store.Invalid("debounce period must not be negative debounce=%s", s.debounce.period)
 	case restart == nil:
 	case restart.Percent < 1 || restart.Percent > allPercent:
 		return store.Invalid("size of a batch must be from 1 to 100 percent=%d", restart.Percent)

@@ -106,7 +106,7 @@ func Watch[T any](ctx context.Context, client *folkmoot.Client, namespace string
 }
 
 func (r *Reader[T]) open(ctx context.Context, loader *loader[T]) error {
-	feed := &feed{settings: loader.settings, updates: make(chan update), sightings: sightings{}}
+	feed := &feed{settings: loader.settings, updates: make(chan update), sightings: sightings{}, debouncer: loader.debounce}
 	reporter := newReporter(loader.settings)
 	// The last report needs the connection, which the client cuts after its hooks.
 	r.removeHook = loader.store.OnClose(func(ctx context.Context) {

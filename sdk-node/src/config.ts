@@ -28,7 +28,10 @@ export interface ConfigOptions<T> extends CallOptions {
   ageKeyFile?: string | undefined
   /** Time to wait for the store before the cache is used, in milliseconds; 5000 by default. */
   initialTimeoutMs?: number | undefined
-  /** Changes are batched until none has arrived for this many milliseconds; 50 by default. */
+  /**
+   * Changes are batched until none has arrived for this many milliseconds. By default it is 50, and a release that
+   * follows a quiet period arrives at once.
+   */
   debounceMs?: number | undefined
   /** Id in reports and in rollouts to a percentage; the client's instance id by default. */
   id?: string | undefined

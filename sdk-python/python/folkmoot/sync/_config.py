@@ -288,7 +288,7 @@ class Config:
         ``extends`` lists other namespaces whose items serve as defaults; earlier ones take precedence.
         ``cache_dir`` is a directory for the last valid configuration, which is used if the store does not
         respond within ``initial_timeout``, 5 s by default. Changes are batched until none has arrived for
-        ``debounce``, 0.05 s by default.
+        ``debounce``, 0.05 s by default. Unless you set it, a release after a quiet period arrives at once.
 
         Rollouts select the reader by its ``labels`` and its ``id``, which is the instance id by default.
         ``age_key_file`` has the private keys that decrypt secrets; ``FOLKMOOT_AGE_KEY_FILE`` by default.

@@ -25,7 +25,6 @@ use crate::runtime;
 use crate::transport::endpoint::ConfiguredEndpoint;
 
 const INITIAL_TIMEOUT: Duration = Duration::from_secs(5);
-const DEBOUNCE: Duration = Duration::from_millis(50);
 /// Longest wait for the first report of a reader that has its configuration.
 const FIRST_REPORT_MAX: Duration = Duration::from_secs(2);
 
@@ -89,7 +88,7 @@ pub struct ConfigOptions {
     pub cache_dir: Option<PathBuf>,
     /// Time to wait for the store before the cache is used; 5 s by default.
     pub initial_timeout: Option<Duration>,
-    /// Quiet period after which pending changes are applied together; 50 ms by default.
+    /// See [`ConfigBuilder::debounce`].
     pub debounce: Option<Duration>,
     /// Id of the reader; the client's instance id by default.
     pub id: Option<String>,
@@ -264,9 +263,10 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigBuilder<T> {
         self
     }
 
-    /// Sets the quiet period after which pending changes are applied together; 50 ms by default.
+    /// Sets the quiet period after which pending changes are applied together.
     ///
-    /// If changes keep arriving, they are applied after ten times this duration.
+    /// By default it is 50 ms, and a release that follows a quiet period is applied at once. If changes keep arriving,
+    /// they are applied after ten periods.
     pub fn debounce(mut self, pause: Duration) -> Self {
         self.options.debounce = Some(pause);
         self
@@ -450,7 +450,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigBuilder<T> {
             selection,
             validate: self.validate,
             cache,
-            debounce: debounce.unwrap_or(DEBOUNCE),
+            debounce,
         })
     }
 }

@@ -3,9 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use futures_util::future::select_all;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::debounce::{Cause, Debounce};
 use super::layer::{self, Layer};
 use super::status::{Status, Statuses};
 use crate::backoff::Backoff;
@@ -21,9 +23,6 @@ use crate::recipes::config::releases::ledger;
 use crate::recipes::config::releases::report::Identity;
 use crate::recipes::config::rules::ReleaseState;
 use crate::view::{PrefixView, REREAD_PAUSE, ViewEvent};
-
-/// Changes that keep arriving are delivered after this many debounce periods.
-const DEBOUNCES_MAX: u32 = 10;
 
 /// The content of all namespaces. The lists have one element for each.
 #[derive(Clone, Default)]
@@ -75,7 +74,7 @@ pub(super) struct Feed {
     client: Client,
     namespaces: Vec<String>,
     identity: Option<Identity>,
-    debounce: Duration,
+    debounce: Debounce,
     /// One for each namespace, or none.
     views: Vec<PrefixView>,
     sightings: Sightings,
@@ -90,13 +89,13 @@ impl Feed {
         client: Client,
         namespaces: Vec<String>,
         identity: Option<Identity>,
-        debounce: Duration,
+        debounce: Option<Duration>,
     ) -> Self {
         Self {
             client,
             namespaces,
             identity,
-            debounce,
+            debounce: Debounce::new(debounce),
             views: Vec::new(),
             sightings: Sightings::default(),
             backoff: Backoff::default(),
@@ -201,9 +200,9 @@ impl Feed {
                 // A `Change` with the differences, if any, follows.
                 Ok(ViewEvent::Reset) => {}
                 // The configuration may have changed during an outage, so it is read before it counts as fresh.
-                Ok(ViewEvent::Change(_) | ViewEvent::Fresh) => {
+                Ok(event @ (ViewEvent::Change(_) | ViewEvent::Fresh)) => {
                     self.retry_log.succeeded();
-                    self.settle().await;
+                    self.settle(event).await;
                     return Some(self.update());
                 }
                 Err(error) if error.kind() == ErrorKind::Closed => return None,
@@ -238,12 +237,25 @@ impl Feed {
         event
     }
 
-    /// Waits until no change has arrived for one debounce period, but for about [`DEBOUNCES_MAX`] periods at most.
-    async fn settle(&mut self) {
-        let until = Instant::now() + self.debounce * DEBOUNCES_MAX;
-        while Instant::now() < until {
+    /// Collects the events after this one, for as long as [`Debounce`] waits for them.
+    async fn settle(&mut self, mut event: ViewEvent) {
+        let until = self.debounce.begin(Instant::now());
+        loop {
+            let now = Instant::now();
+            let wait = self.debounce.record(Cause::of(&event, &self.namespaces), now);
+            if now >= until {
+                return;
+            }
+
+            // A timer would take a millisecond even for a wait of zero.
+            let next = if wait.is_zero() {
+                self.event().now_or_never()
+            } else {
+                timeout(wait, self.event()).await.ok()
+            };
             // An error can be ignored here, because the next event repeats it if the problem persists.
-            let Ok(Ok(_)) = timeout(self.debounce, self.event()).await else { return };
+            let Some(Ok(next)) = next else { return };
+            event = next;
         }
     }
 }

@@ -4,6 +4,7 @@ mod batch_wait;
 pub(super) mod batches;
 pub(super) mod builder;
 mod cache;
+mod debounce;
 mod delivery;
 mod fallbacks;
 mod feed;

@@ -85,7 +85,7 @@ pub(super) struct ConfigTask<T> {
     pub validate: Option<Validate<T>>,
     pub cache: Option<Cache>,
     pub keys: KeyOptions,
-    pub debounce: Duration,
+    pub debounce: Option<Duration>,
     /// `None` for a passive reader.
     pub identity: Option<Identity>,
     pub confirms_manually: bool,
