@@ -162,7 +162,7 @@ func newSettings(connection *store.Store, namespace string, list []Option) (*set
 	if s.cacheDir != "" {
 		s.cache = &diskCache{s.cacheDir, s.namespaces, connection.Namespace(), s.profiles, connection.Endpoints()}
 	}
-	if s.isPassive {
+	if s.isPassive || connection.IsPassive() {
 		s.restart = nil
 		return s, nil
 	}

@@ -486,13 +486,6 @@ impl ClientBuilder {
         self
     }
 
-    /// Has the effect of `FOLKMOOT_PASSIVE`, for tests that share a process.
-    #[doc(hidden)]
-    pub fn passive(mut self) -> Self {
-        self.options.is_passive = true;
-        self
-    }
-
     /// Sets the author of releases, for a client that acts on behalf of another user.
     #[doc(hidden)]
     pub fn author(mut self, author: String) -> Self {
@@ -548,7 +541,7 @@ impl ClientBuilder {
             options.view_bytes_max = bytes;
         }
         options.keep_expired = environment::keep_expired()?;
-        options.is_passive |= environment::passive(environment::lossy_variable)?;
+        options.is_passive = environment::passive(environment::lossy_variable)?;
 
         let endpoints = endpoints_or(endpoints, || std::env::var(ENDPOINTS_VARIABLE).ok())?;
         options.endpoints = parse_endpoints(&endpoints, options.tls.is_some())?;

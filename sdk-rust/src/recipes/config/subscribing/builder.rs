@@ -424,14 +424,15 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigBuilder<T> {
             endpoints: connections.options.endpoints.iter().map(ConfiguredEndpoint::name).collect(),
         });
 
-        let restart = if self.is_passive { None } else { self.restart };
+        let is_passive = self.is_passive || self.client.is_passive();
+        let restart = if is_passive { None } else { self.restart };
         let has_releases = !namespaces.iter().all(|name| is_plain(name));
         if !has_releases && (id.is_some() || !labels.is_empty()) {
             (self.notice)(
                 "id and labels have no effect on plain keys, which have neither reports nor rollouts",
             );
         }
-        let reports = restart.is_some() || (has_releases && !self.is_passive);
+        let reports = restart.is_some() || (has_releases && !is_passive);
         let id = id.unwrap_or_else(|| self.client.instance_id());
         let identity = if reports { Some(Identity::new(id, labels)?) } else { None };
 
