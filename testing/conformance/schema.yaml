@@ -45,10 +45,10 @@ arguments:
       on_conflict: on_conflict
       tags: texts
     registry.resolve: {namespace: text!, service: text!, filter: filter}
-    registry.subscribe: {namespace: text!, service: text!, filter: filter}
+    registry.subscribe: {namespace: text!, service: text!, filter: filter, cache: flag, cache_max_age: seconds}
     registry.services: {namespace: text!, filter: filter}
     registry.subscribe_all: {namespace: text!, filter: filter}
-    registry.balancer: {namespace: text!, service: text!, zone: text, policy: policy, filter: filter}
+    registry.balancer: {namespace: text!, service: text!, zone: text, policy: policy, filter: filter, cache: flag, cache_max_age: seconds}
     registration.health: {handle: name!, health: health!}
     registration.drain: {handle: name!, grace: seconds}
     registration.deregister: {handle: name!}

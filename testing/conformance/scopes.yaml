@@ -33,6 +33,9 @@ go:
 ruby:
   delegated: []
   excluded:
+    registry/a-caller-starts-from-its-cache: &cache the SDK gets fixes only, and caches no instances
+    registry/cached-instances-have-a-maximum-age: *cache
+    registry/a-denied-login-gets-no-cached-instances: *cache
     election/an-unhealthy-leader-resigns: the SDK gets fixes only, and its leaders have no health check
     job/a-failed-tick-is-retried: &retries the SDK gets fixes only, and its jobs have no retries
     job/a-stopped-retry-runs-again: *retries

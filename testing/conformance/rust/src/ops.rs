@@ -506,9 +506,14 @@ async fn open(actor: &Actor, op: &str, a: Args<'_>) -> OpResult<Option<Resource>
         Ok::<_, Failure>(if owner.is_empty() { mutex } else { mutex.owner(owner) })
     };
     let registry = || {
-        Ok::<_, Failure>(
-            actor.client()?.registry(a.text("namespace")).matching(a.filter()).zone(a.text("zone")),
-        )
+        let registry =
+            actor.client()?.registry(a.text("namespace")).matching(a.filter()).zone(a.text("zone"));
+        Ok::<_, Failure>(match a.flag("cache") {
+            true => {
+                registry.cache_dir(&*actor.folder.lock()).cache_max_age(a.seconds("cache_max_age", 3600.0))
+            }
+            false => registry,
+        })
     };
     Ok(Some(match op {
         "mutex.lock" => Resource::Lock(mutex()?.lock_delay(a.seconds("lock_delay", 0.0)).lock().await?),
