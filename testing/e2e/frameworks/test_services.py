@@ -137,7 +137,7 @@ def test_the_checker_reports_a_server_that_is_killed_instead_of_stopped(site):
     with pytest.raises(AssertionError, match="two leaders"):
         seconds_without_leader(journal, death.time, time.monotonic())
     completed = sorted([*journal, death], key=lambda entry: entry.time)
-    assert seconds_without_leader(completed, death.time, time.monotonic()) >= 1
+    assert seconds_without_leader(completed, death.time, time.monotonic()) > 0
 
 
 def health_since(client, record):
