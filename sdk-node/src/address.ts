@@ -1,39 +1,35 @@
-/** @internal Finds the address that a server registers. */
+/** @internal Finds the host that a server registers. */
 
-import { createSocket } from 'node:dgram'
-import { lookup } from 'node:dns/promises'
-import { once } from 'node:events'
+import type { AddressInfo } from 'node:net'
+import type { Client } from './client.js'
+import { UnavailableError } from './errors.js'
+import { warn } from './log.js'
+import { pause } from './waits.js'
 
-/** Connecting a UDP socket sends nothing, so any port will do. */
-const ANY_PORT = 9
+const RETRY_DELAY_MS = 1000
+/** The lookup whose failure is logged. */
+const WARNING_ATTEMPT = 3
 
-/** Returns the bound address or, if that is a wildcard, the local address that reaches the store, if there is one. */
-export async function advertisedHost(endpoints: string[], bound = '::'): Promise<string | undefined> {
-  if (bound !== '0.0.0.0' && bound !== '::') return bound
+/** The address on which a server listens. */
+export type Listener = Pick<AddressInfo, 'address' | 'port'>
 
-  // A server on `::` also accepts IPv4, but not the other way round.
-  const families = bound === '::' ? ([4, 6] as const) : ([4] as const)
-  for (const endpoint of endpoints) {
-    for (const family of families) {
-      const address = await localAddressTowards(endpoint, family).catch(() => undefined)
-      if (address) return address
+/** Returns the host under which callers reach a server, once this machine has a network. Rejects if they can't. */
+export async function advertisedHost(
+  client: Client,
+  listener: Listener | undefined,
+  signal: AbortSignal,
+): Promise<string> {
+  const hosts = listener?.address === undefined ? [] : [listener.address]
+  // Only a connection shows whether a server on `::` accepts IPv4 too.
+  const portToTry = listener?.address === '::' ? listener.port : undefined
+
+  for (let attempt = 1; ; attempt++) {
+    try {
+      return await client.advertisedHost(hosts, portToTry, signal)
+    } catch (thrown) {
+      if (!(thrown instanceof UnavailableError)) throw thrown
+      if (attempt === WARNING_ATTEMPT) warn('service is not registered yet', {}, thrown)
     }
-  }
-  return undefined
-}
-
-async function localAddressTowards(endpoint: string, family: 4 | 6): Promise<string> {
-  const authority = endpoint.replace(/^.*:\/+/, '')
-  const host = new URL(`http://${authority}`).hostname.replace(/^\[|\]$/g, '')
-  const { address } = await lookup(host, family)
-
-  const socket = createSocket(`udp${family}`)
-  try {
-    // Without `exclusive`, the workers of a cluster would share one socket.
-    socket.bind({ exclusive: true }).connect(ANY_PORT, address)
-    await once(socket, 'connect')
-    return socket.address().address
-  } finally {
-    socket.close()
+    await pause(RETRY_DELAY_MS, signal)
   }
 }

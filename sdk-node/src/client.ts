@@ -308,6 +308,10 @@ export class Client implements AsyncDisposable {
   declarations(service: string, namespace: string): native.Declarations {
     return atOnce(() => native.Declarations.create(this.#native, service, namespace))
   }
+  /** @internal Returns the host under which callers reach a server of this process. */
+  advertisedHost(listening: string[], port: number | undefined, signal: AbortSignal): Promise<string> {
+    return call({ signal }, (cancel) => native.advertisedHost(this.#native, listening, port, cancel))
+  }
   /** @internal Used by leak tests. */
   get watchStreamCount(): number {
     return this.#native.watchStreamCount()

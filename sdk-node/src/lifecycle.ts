@@ -22,10 +22,8 @@ import { endsWithin, ignoreAbort, pause, TIMER_MAX_MS, whenAborted } from './wai
 
 const DRAIN_DEFAULT_MS = 5000
 const GRACE_DEFAULT_MS = 20_000
-/** Pause before a failed address lookup, or a leader or job that has ended, starts again. */
+/** Pause before a leader or job that has ended starts again. */
 const RETRY_DELAY_MS = 1000
-/** The address lookup whose failure is logged. */
-const HOST_WARNING_ATTEMPT = 3
 /** Time after the grace period in which interrupted work can end and release its claim. */
 const RELEASE_TIMEOUT_MS = 5000
 /** Time in which a connection that was accepted at the last moment can send its request. */
@@ -354,7 +352,8 @@ export class Lifecycle<T = unknown> implements AsyncDisposable {
 
     const port = this.#variables.port ?? this.#options.port ?? address?.port
     if (port === undefined) throw new TypeError('the server has no TCP port; set the option port')
-    const host = this.#variables.host ?? this.#options.host ?? (await this.#findHost(address?.address))
+    const chosenHost = this.#variables.host ?? this.#options.host
+    const host = chosenHost ?? (await advertisedHost(this.client, address, this.#stop.signal))
     const instance = { ...pick(this.#options, INSTANCE_OPTIONS), service: this.#service, host, port }
     const options = { ...pick(this.#options, REGISTER_OPTIONS), signal: this.#stop.signal }
     const registry = this.client.registry(this.#namespace)
@@ -362,21 +361,6 @@ export class Lifecycle<T = unknown> implements AsyncDisposable {
     info('registered', { service: this.#service, id: this.#registration.id, host, port })
 
     for (const task of this.#tasks) this.#running.set(task, this.#keepRunning(task))
-  }
-
-  async #findHost(bound: string | undefined): Promise<string> {
-    // The store's name may not resolve while it is down, or before the client's first lookup.
-    for (let attempt = 1; ; attempt++) {
-      const host = await advertisedHost(this.client.endpoints, bound)
-      if (host) return host
-      if (attempt === HOST_WARNING_ATTEMPT) {
-        const message =
-          'no route to the store, so the address to register is unknown; check the endpoints or set host'
-        warn(message, { service: this.#service })
-      }
-      await pause(RETRY_DELAY_MS, this.#stop.signal)
-      this.#stop.signal.throwIfAborted()
-    }
   }
 
   async #keepRunning(task: Task): Promise<void> {
