@@ -54,6 +54,12 @@ pub fn keys_from(start: Bytes) -> Keys {
 #[derive(uniffi::Object)]
 pub struct NativeClient(pub(crate) bridge::Client);
 
+/// Reads the variables that override the options of a service.
+#[uniffi::export]
+pub fn lifecycle_variables() -> Result<bridge::LifecycleVariables> {
+    Ok(bridge::lifecycle_variables()?)
+}
+
 #[uniffi::export]
 impl NativeClient {
     #[uniffi::constructor]
@@ -71,6 +77,10 @@ impl NativeClient {
 
     pub fn in_environment(&self, name: String) -> Result<Self> {
         Ok(Self(self.0.in_environment(name)?))
+    }
+
+    pub fn advertised_host(&self, call: i64, listening: Vec<String>, port: Option<u16>) {
+        start_call!(call, self.0 => advertised_host(listening, port));
     }
 
     pub fn instance_id(&self) -> String {

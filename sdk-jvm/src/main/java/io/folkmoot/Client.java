@@ -366,6 +366,21 @@ public final class Client implements AutoCloseable {
         return new Declarations(this, Calls.get(() -> handle.declarations(service, namespace)));
     }
 
+    /**
+     * Returns the host under which callers reach a server, or {@code FOLKMOOT_ADVERTISE_HOST}, for a framework that
+     * registers it.
+     *
+     * @param listening the server's hosts, such as {@code 0.0.0.0}; empty if it listens on all
+     * @param port the port on which it already listens, and at which the host is tested; null for no test
+     * @throws FolkmootException.FailedPrecondition if callers can't reach the server
+     */
+    public String advertisedHost(List<String> listening, @Nullable Integer port) {
+        if (port != null && (port < 1 || port > 0xffff)) {
+            throw new IllegalArgumentException("port must be from 1 to 65535 port=" + port);
+        }
+        return Calls.await(Calls.<String>start(call -> Records.advertisedHost(handle, call, listening, port)));
+    }
+
     /** Returns the latest run of a job. */
     public Optional<JobRun> lastRun(String name) {
         return Calls.await(lastRunAsync(name));

@@ -31,6 +31,7 @@ import io.folkmoot.internal.records.KeyValue as RawKeyValue
 import io.folkmoot.internal.records.KeyVersion as RawKeyVersion
 import io.folkmoot.internal.records.Leader as RawLeader
 import io.folkmoot.internal.records.LeaderEvent as RawLeaderEvent
+import io.folkmoot.internal.records.LifecycleVariables as RawLifecycleVariables
 import io.folkmoot.internal.records.LockMode
 import io.folkmoot.internal.records.LockStatus as RawLockStatus
 import io.folkmoot.internal.records.Member as RawMember
@@ -238,6 +239,12 @@ internal fun instance(
 internal fun attempt(info: ClaimInfo) = info.attempt.toInt()
 
 internal fun index(info: ClaimInfo) = info.index.toInt()
+
+internal fun lifecycleVariables(raw: RawLifecycleVariables) =
+    LifecycleVariables(raw.host, raw.port?.toInt(), raw.drain, raw.passive)
+
+internal fun advertisedHost(client: NativeClient, call: Long, listening: List<String>, port: Int?) =
+    client.advertisedHost(call, listening, port?.toUShort())
 
 internal fun semaphore(limit: Int): LockMode = LockMode.Semaphore(limit.toUInt())
 

@@ -13,7 +13,8 @@ public final class Surface {
     /** Classes that Kotlin replaces with named arguments, lambdas and flows. */
     private static final Set<String> JAVA_ONLY =
             Set.of("ClientBuilder", "ConfigBuilder", "NewInstance", "EventStream", "Decoder", "Work", "Filter",
-                    "AcquireOptions", "PublishOptions", "JobOptions", "RecurringWork", "Declarations");
+                    "AcquireOptions", "PublishOptions", "JobOptions", "RecurringWork", "Declarations",
+                    "LifecycleVariables");
 
     private final Map<String, Set<String>> names = new TreeMap<>();
 

@@ -1,6 +1,7 @@
 package io.folkmoot.spring;
 
 import io.folkmoot.Client;
+import io.folkmoot.LifecycleVariables;
 import io.micrometer.core.instrument.binder.MeterBinder;
 import org.springframework.boot.autoconfigure.AutoConfiguration;
 import org.springframework.boot.autoconfigure.condition.ConditionalOnClass;
@@ -39,7 +40,7 @@ public final class FolkmootAutoConfiguration {
     @Bean
     @ConditionalOnProperty(name = {REGISTRATION, CLOUD_REGISTRATION}, matchIfMissing = true)
     Registrar folkmootRegistrar(ApplicationContext context, Client client, FolkmootProperties properties) {
-        return new Registrar(context, client.registry(properties.namespace()), properties.registration());
+        return new Registrar(context, client, properties, LifecycleVariables.read());
     }
 
     @Bean

@@ -63,7 +63,7 @@ record FolkmootProperties(
     /**
      * @param enabled whether the application registers itself
      * @param service name of the service; spring.application.name by default
-     * @param host host that callers use; server.address or the address of this machine by default
+     * @param host host that callers use; server.address or this machine's address on the store's network by default
      * @param port port that callers use; that of the web server by default
      * @param id id within the service; by default the instance id, plus the port if that id is generated
      * @param onConflict action if the id is taken

@@ -1,11 +1,11 @@
 package io.folkmoot.spring;
 
+import io.folkmoot.Client;
 import io.folkmoot.Health;
+import io.folkmoot.LifecycleVariables;
 import io.folkmoot.NewInstance;
 import io.folkmoot.Registration;
 import io.folkmoot.Registry;
-import java.net.InetAddress;
-import java.net.UnknownHostException;
 import java.util.List;
 import java.util.Map;
 import java.util.concurrent.ConcurrentHashMap;
@@ -33,16 +33,21 @@ final class Registrar implements SmartLifecycle, ApplicationListener<Availabilit
     }
 
     private final ApplicationContext context;
+    private final Client client;
     private final Registry registry;
     private final FolkmootProperties.Registration options;
+    private final LifecycleVariables variables;
     private final Map<String, String> attrs;
+    private volatile String chosenHost;
     private volatile Registration registration;
     private boolean isRunning, isReady;
 
-    Registrar(ApplicationContext context, Registry registry, FolkmootProperties.Registration options) {
+    Registrar(ApplicationContext context, Client client, FolkmootProperties properties, LifecycleVariables variables) {
         this.context = context;
-        this.registry = registry;
-        this.options = options;
+        this.client = client;
+        this.variables = variables;
+        registry = client.registry(properties.namespace());
+        options = properties.registration();
         attrs = new ConcurrentHashMap<>(options.attrs());
     }
 
@@ -97,14 +102,28 @@ final class Registrar implements SmartLifecycle, ApplicationListener<Availabilit
 
     /** Returns the host as in a URL. */
     String host() {
-        String host = options.host() != null ? options.host() : ownAddress(property("server.address"));
+        String host = variables.host() != null ? variables.host() : options.host();
+        if (host == null) {
+            host = chosenHost != null ? chosenHost : chooseHost(/* port= */ null);
+        }
         return host.contains(":") ? "[" + host + "]" : host;
     }
 
     /** Returns a negative number if there is no port yet. */
     int port() {
-        return options.port() != null
-                ? options.port() : context.getEnvironment().getProperty("local.server.port", Integer.class, -1);
+        Integer port = variables.port() != null ? variables.port() : options.port();
+        return port != null ? port : listeningPort();
+    }
+
+    private int listeningPort() {
+        return context.getEnvironment().getProperty("local.server.port", Integer.class, -1);
+    }
+
+    /** Fails if callers can't reach the web server. With a port, the host must accept a connection there. */
+    private String chooseHost(Integer port) {
+        String bound = property("server.address");
+        chosenHost = client.advertisedHost(bound == null || bound.isEmpty() ? List.of() : List.of(bound), port);
+        return chosenHost;
     }
 
     /** Returns the attributes of the next registration, which the caller may change. */
@@ -123,12 +142,20 @@ final class Registrar implements SmartLifecycle, ApplicationListener<Availabilit
         String service = service();
         Assert.state(service != null,
                 "service has no name, set spring.application.name or folkmoot.registration.enabled=false");
+        if (variables.isPassive()) {
+            LOG.warn("FOLKMOOT_PASSIVE is set, so the instance is not registered service=" + service);
+            return;
+        }
+        if (variables.host() == null && options.host() == null) {
+            chooseHost(listeningPort() > 0 ? listeningPort() : null);
+        }
+
         List<Observer> observers = List.copyOf(context.getBeansOfType(Observer.class).values());
         observers.forEach(Observer::beforeRegistration);
 
         String address = host() + ":" + port();
         var instance = NewInstance.of(service, address).id(options.id()).onConflict(options.onConflict())
-                .drain(options.drain()).ttl(options.ttl())
+                .drain(variables.drain() != null ? variables.drain() : options.drain()).ttl(options.ttl())
                 .weight(options.weight()).zone(options.zone()).version(options.version());
         instance.health(ReadinessCheck.of(context));
         options.tags().forEach(instance::tag);
@@ -136,20 +163,5 @@ final class Registrar implements SmartLifecycle, ApplicationListener<Availabilit
         registration = registry.register(instance);
         LOG.info("registered service=" + service + " id=" + registration.id() + " address=" + address);
         observers.forEach(Observer::afterRegistration);
-    }
-
-    private static String ownAddress(String bound) {
-        try {
-            InetAddress address = bound == null ? null : InetAddress.getByName(bound);
-            if (address == null || address.isAnyLocalAddress()) {
-                address = InetAddress.getLocalHost();
-                if (address.isLoopbackAddress()) {
-                    LOG.warn("other machines cannot reach this host, set folkmoot.registration.host host=" + address);
-                }
-            }
-            return address.getHostAddress();
-        } catch (UnknownHostException error) {
-            throw new IllegalStateException("host name does not resolve, set folkmoot.registration.host", error);
-        }
     }
 }

@@ -4,6 +4,7 @@ import static org.junit.jupiter.api.Assertions.*;
 
 import io.folkmoot.Client;
 import io.folkmoot.Health;
+import io.folkmoot.LifecycleVariables;
 import io.folkmoot.NewInstance;
 import io.folkmoot.Registry;
 import java.time.Duration;
@@ -98,6 +99,30 @@ class RegistryTest extends WithApplications {
         assertEquals(List.of(registered.id()), context.getBean(Listeners.class).registeredIds);
         assertEquals("https://[::1]:8443", context.getBean(Registration.class).getUri().toString());
         assertEquals("east", context.getEnvironment().getProperty("spring.cloud.loadbalancer.zone"));
+    }
+
+    @Test
+    void variablesReplaceThePropertiesAndAPassiveApplicationIsNotRegistered() {
+        var context = start(FolkmootAutoConfiguration.class, "spring.application.name=shop",
+                "folkmoot.registration.enabled=false", "folkmoot.registration.host=code",
+                "folkmoot.registration.port=1", "folkmoot.registration.drain=1h");
+        var properties = context.getBean(FolkmootProperties.class);
+
+        for (boolean isPassive : List.of(true, false)) {
+            var variables = new LifecycleVariables("deployment", 2, Duration.ZERO, isPassive);
+            var registrar = new Registrar(context, client, properties, variables);
+            registrar.start();
+            registrar.onApplicationEvent(new AvailabilityChangeEvent<>(context, ReadinessState.ACCEPTING_TRAFFIC));
+            var addresses = registry.resolve("shop").stream().map(one -> one.host() + ":" + one.port()).toList();
+            registrar.stop();
+            assertEquals(isPassive ? List.of() : List.of("deployment:2"), addresses);
+        }
+    }
+
+    @Test
+    void aHostThatRefusesConnectionsFailsTheStart() {
+        assertRefused("FOLKMOOT_ADVERTISE_HOST", FolkmootAutoConfiguration.class, "spring.application.name=shop",
+                "server.address=127.0.0.1", "local.server.port=1");
     }
 
     @Test
