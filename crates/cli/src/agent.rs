@@ -168,6 +168,10 @@ async fn run_until_stopped(mut config: Config, connect: &ConnectOptions) -> Resu
     Ok(())
 }
 
+/// A reloader stops the service at each save, and would wait for its drain.
+const DEV_DRAIN_HINT: &str = "Let your services stop and reload without waiting for their drain:\n\n    \
+                              export FOLKMOOT_DRAIN_SECONDS=0\n\n";
+
 /// The agent of `dev`, before it starts.
 #[derive(Parser)]
 #[command(name = "folkmoot dev", no_binary_name = true, args_override_self = true)]
@@ -284,6 +288,7 @@ impl DevAgent {
         let agent = runtime.block_on(async { start(config, client) })?;
 
         let mut greeting = greeting(&agent, &domain);
+        greeting += DEV_DRAIN_HINT;
         if self.dev.trusted_network {
             greeting +=
                 "With --trusted-network, whoever reaches these ports can read and change everything.\n";

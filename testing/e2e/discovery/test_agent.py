@@ -496,6 +496,7 @@ def test_dev_prints_only_its_greeting_from_the_first_start_to_the_end(stage):
         until(lambda: "Ctrl-C" in dev.latest_log() and stage.api("/readyz").status == 200)
         dev.stop()
         assert re.fullmatch(r"\nFolkmoot is ready [^\t]*its data stays.\n\n", dev.latest_log())
+        assert "export FOLKMOOT_DRAIN_SECONDS=0" in dev.latest_log()
 
     dev.launch(*stage.listen_flags, "--log-level=info")
     until(lambda: "starting an etcd server" in dev.latest_log())

@@ -189,7 +189,7 @@ struct RegisterArgs {
     #[arg(long, value_name = "TTL", default_value_t = folkmoot_client::Session::DEFAULT_TTL.as_secs(),
         value_parser = clap::value_parser!(u64).range(1..=86_400))]
     ttl: u64,
-    /// Time for clients to notice the draining before the command is stopped
+    /// Time for clients to notice the draining before the command is stopped; FOLKMOOT_DRAIN_SECONDS replaces it
     #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = duration_or_zero)]
     drain: Duration,
     #[command(flatten)]

@@ -25,9 +25,19 @@ mod selection;
 const ENDPOINT_DEFAULT: &str = "127.0.0.1:2379";
 const COMMAND_TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
 const DIAL_TIMEOUT_DEFAULT: Duration = Duration::from_secs(2);
-/// Options of single commands that have a variable, too.
-const COMMAND_OPTIONS: [&str; 6] =
-    ["age-key-file", "author", "default-instance-id", "expect-recipients", "instance-id", "labels"];
+/// Options of single commands and of services that have a variable, too.
+const COMMAND_OPTIONS: [&str; 10] = [
+    "advertise-host",
+    "advertise-port",
+    "age-key-file",
+    "author",
+    "default-instance-id",
+    "drain-seconds",
+    "expect-recipients",
+    "instance-id",
+    "labels",
+    "passive",
+];
 
 /// Options of every command.
 #[derive(Args)]
