@@ -24,10 +24,13 @@ fn source_address(target: IpAddr) -> Option<IpAddr> {
     Some(socket.local_addr().ok()?.ip())
 }
 
-/// Returns the address of the default route. The targets are reserved for documentation.
+/// Returns the address of the default route, if other machines can use it. The targets are reserved for documentation.
 pub fn outward_address() -> Option<IpAddr> {
     let targets = [IpAddr::from([198, 51, 100, 1]), IpAddr::from([0x2001, 0xdb8, 0, 0, 0, 0, 0, 1])];
-    targets.into_iter().find_map(source_address)
+    targets.into_iter().filter_map(source_address).find(|source| match source {
+        IpAddr::V4(ip) => !(ip.is_unspecified() || ip.is_loopback() || ip.is_link_local()),
+        IpAddr::V6(ip) => !(ip.is_unspecified() || ip.is_loopback() || ip.is_unicast_link_local()),
+    })
 }
 
 /// Returns an address at which neighbours reach this host, also on a network that has no default route.
