@@ -1,4 +1,4 @@
-//! Converts `folkmoot-bridge` records to tuples, and tuples to records. Python code creates the dataclasses.
+//! Converts `folkmoot-bridge` records to tuples or dataclasses, and tuples to records.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -90,13 +90,11 @@ macro_rules! record {
 
 record! {
     Header { cluster_id, member_id, revision, raft_term }
-    KeyValue { key, value, create_revision, mod_revision, version, lease }
     GetResponse { header, kvs, more, count }
     PutResponse { header, prev }
     DeleteResponse { header, deleted, prev }
     TxnResponse { header, succeeded, responses }
     FencingToken { cluster_id, revision, key }
-    WatchBatch { revision, events }
     Lease { id, ttl }
     LeaseTtl { granted, remaining, keys }
     Member { id, name, peer_urls, client_urls, is_learner }
@@ -110,10 +108,13 @@ record! {
     ViewSnapshot { revision, stale, kvs }
 }
 
-impl ToPy for bridge::Event {
+impl ToPy for bridge::EventKind {
     fn to_py(self, py: Python<'_>) -> PyResult<Py<PyAny>> {
-        let is_delete = self.kind == bridge::EventKind::Delete;
-        tuple(py, [is_delete.to_py(py)?, self.kv.to_py(py)?, self.prev.to_py(py)?])
+        let name = match self {
+            Self::Put => intern!(py, "put"),
+            Self::Delete => intern!(py, "delete"),
+        };
+        Ok(name.clone().into_any().unbind())
     }
 }
 
@@ -178,6 +179,9 @@ macro_rules! dataclasses {
 
 dataclasses! {
     ReleaseKind, ReleaseState, ReaderState, RunState;
+    KeyValue { key, value, create_revision, mod_revision, version, lease }
+    Event { kind, kv, prev }
+    WatchBatch { revision, events }
     Contender { key, owner, lease, revision }
     Release {
         number, kind, target, time_ms, author, stated_author, message, paths, revision, state, rejected_by, reason
@@ -209,12 +213,7 @@ impl ToPy for Py<PyAny> {
 impl ToPy for PutResult {
     fn to_py(self, py: Python<'_>) -> PyResult<Py<PyAny>> {
         let header = object!(py, "Header", self.0.header, { cluster_id, member_id, revision, raft_term })?;
-        let prev = match self.0.prev {
-            None => py.None(),
-            Some(kv) => {
-                object!(py, "KeyValue", kv, { key, value, create_revision, mod_revision, version, lease })?
-            }
-        };
+        let prev = self.0.prev.to_py(py)?;
         object!(py, "PutResult", PutFields { header, prev }, { header, prev })
     }
 }

@@ -18,17 +18,33 @@ from folkmoot import (
     Compacted,
     Compare,
     DeadlineExceeded,
+    Event,
     Keys,
+    KeyValue,
     Op,
     PermissionDenied,
     PutResult,
     RangeResult,
     TxnResult,
     Unavailable,
+    WatchBatch,
 )
 
 from .conftest import eventually
 from .testd import Store
+
+
+async def test_keys_and_events_equal_those_of_their_constructors(client: Client) -> None:
+    revision = (await client.put("a", "1")).header.revision
+    stored = KeyValue(b"a", b"1", revision, revision, 1, 0)
+    assert (await client.get_prefix("a")).kvs == (stored,)
+    assert (await client.delete("a", prev=True)).prev == (stored,)
+
+    deleted = KeyValue(b"a", b"", 0, revision + 1, 0, 0)
+    async with client.watch("a", from_revision=revision, prev=True) as watch:
+        for event in Event("put", stored, None), Event("delete", deleted, stored):
+            batch = await anext(watch)
+            assert {batch, pickle.loads(pickle.dumps(batch))} == {WatchBatch(event.kv.mod_revision, (event,))}
 
 
 async def test_keys_are_put_read_and_deleted(client: Client) -> None:

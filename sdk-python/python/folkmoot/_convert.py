@@ -12,7 +12,6 @@ from ._types import (
     ConfigItems,
     ConfigRejected,
     DeleteResult,
-    Event,
     FencingToken,
     HashKv,
     Header,
@@ -31,7 +30,6 @@ from ._types import (
     RegistrationEvent,
     ServiceEvent,
     TxnResult,
-    WatchBatch,
 )
 
 
@@ -40,40 +38,25 @@ def header(answer: n.HeaderTuple) -> Header:
     return Header(*answer)
 
 
-def kv(answer: n.KvTuple) -> KeyValue:
-    """Convert a key with its value."""
-    return KeyValue(*answer)
-
-
-def kvs(answer: tuple[n.KvTuple, ...]) -> tuple[KeyValue, ...]:
-    """Convert keys with their values."""
-    return tuple([KeyValue(*item) for item in answer])
-
-
-def prev(answer: n.KvTuple | None) -> KeyValue | None:
-    """Convert the previous key and value, if there is one."""
-    return None if answer is None else KeyValue(*answer)
-
-
 def first(answer: n.RangeResponseTuple) -> KeyValue | None:
     """Convert the response to a read of one key."""
     found = answer[1]
-    return KeyValue(*found[0]) if found else None
+    return found[0] if found else None
 
 
 def range_result(answer: n.RangeResponseTuple) -> RangeResult:
     """Convert the response to a read of a range."""
-    return RangeResult(Header(*answer[0]), kvs(answer[1]), answer[2], answer[3])
+    return RangeResult(Header(*answer[0]), answer[1], answer[2], answer[3])
 
 
 def put_result(answer: n.PutResponseTuple) -> PutResult:
     """Convert the response to a put."""
-    return PutResult(Header(*answer[0]), prev(answer[1]))
+    return PutResult(Header(*answer[0]), answer[1])
 
 
 def delete_result(answer: n.DeleteResponseTuple) -> DeleteResult:
     """Convert the response to a deletion."""
-    return DeleteResult(Header(*answer[0]), answer[1], kvs(answer[2]))
+    return DeleteResult(Header(*answer[0]), answer[1], answer[2])
 
 
 _OPS: dict[str, Any] = {"get": range_result, "put": put_result, "delete": delete_result}
@@ -91,15 +74,6 @@ _OPS["txn"] = txn_result
 def token(answer: n.TokenTuple) -> FencingToken:
     """Convert a fencing token."""
     return FencingToken(*answer)
-
-
-def batch(answer: n.BatchTuple) -> WatchBatch:
-    """Convert the changes of a revision."""
-    events = [
-        Event("delete" if is_delete else "put", KeyValue(*now), prev(before))
-        for is_delete, now, before in answer[1]
-    ]
-    return WatchBatch(answer[0], tuple(events))
 
 
 def lease(answer: n.LeaseTuple) -> Lease:

@@ -9,11 +9,13 @@ from ._types import (
     Contender,
     ItemChange,
     JobRun,
+    KeyValue,
     KeyVersion,
     LockStatus,
     PutResult,
     ReaderStatus,
     Release,
+    WatchBatch,
 )
 
 _T = TypeVar("_T", covariant=True)
@@ -33,14 +35,11 @@ OpTuple = tuple[str, Any]
 TxnTuple = tuple[Sequence[CompareTuple], Sequence[OpTuple], Sequence[OpTuple]]
 
 HeaderTuple = tuple[int, int, int, int]
-KvTuple = tuple[bytes, bytes, int, int, int, int]
-RangeResponseTuple = tuple[HeaderTuple, tuple[KvTuple, ...], bool, int]
-PutResponseTuple = tuple[HeaderTuple, KvTuple | None]
-DeleteResponseTuple = tuple[HeaderTuple, int, tuple[KvTuple, ...]]
+RangeResponseTuple = tuple[HeaderTuple, tuple[KeyValue, ...], bool, int]
+PutResponseTuple = tuple[HeaderTuple, KeyValue | None]
+DeleteResponseTuple = tuple[HeaderTuple, int, tuple[KeyValue, ...]]
 TxnResponseTuple = tuple[HeaderTuple, bool, tuple[tuple[str, Any], ...]]
 TokenTuple = tuple[int, int, bytes]
-EventTuple = tuple[bool, KvTuple, KvTuple | None]
-BatchTuple = tuple[int, tuple[EventTuple, ...]]
 LeaseTuple = tuple[int, float]
 LeaseTtlTuple = tuple[float, float, tuple[bytes, ...]]
 MemberTuple = tuple[int, str, tuple[str, ...], tuple[str, ...], bool]
@@ -164,7 +163,7 @@ class Client:
         progress: bool,
         fail_when_full: bool,
         buffer: tuple[int, int] | None,
-    ) -> Pending[Stream[BatchTuple]]: ...
+    ) -> Pending[Stream[WatchBatch]]: ...
     def session(self, ttl: float | None, allow_short_ttl: bool) -> Pending[Session]: ...
     def lock_as(
         self, name: str, mode: tuple[str, int], options: AcquireTuple, caller: int
@@ -293,8 +292,8 @@ class Declarations:
     def end(self) -> Pending[None]: ...
 
 class View:
-    def get(self, key: bytes) -> KvTuple | None: ...
-    def snapshot(self) -> tuple[int, bool, tuple[KvTuple, ...]]: ...
+    def get(self, key: bytes) -> KeyValue | None: ...
+    def snapshot(self) -> tuple[int, bool, tuple[KeyValue, ...]]: ...
     def wait_for(self, revision: int, timeout: float | None) -> Pending[None]: ...
     def stop(self) -> None: ...
 

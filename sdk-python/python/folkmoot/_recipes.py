@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from . import _convert as conv
 from . import _encode as enc
 from . import _native as native
 from ._call import settle
@@ -81,13 +80,11 @@ class View(Held):
 
     def get(self, key: Text) -> KeyValue | None:
         """Return one key, or ``None``. The key includes the prefix. Sends no request."""
-        found = self._native.get(enc.key(key))
-        return None if found is None else conv.kv(found)
+        return self._native.get(enc.key(key))
 
     def snapshot(self) -> ViewSnapshot:
         """Return all keys at one revision. Sends no request."""
-        revision, stale, kvs = self._native.snapshot()
-        return ViewSnapshot(revision, stale, conv.kvs(kvs))
+        return ViewSnapshot(*self._native.snapshot())
 
     async def wait_for(self, revision: int, *, timeout: float | None = None) -> None:
         """Wait until the view has a revision. Raises ``DeadlineExceeded`` after ``timeout`` seconds."""

@@ -288,7 +288,7 @@ class Client(ClientBase):
             default.
         """
         options = self._watch(keys, from_revision, prev, puts, deletes, progress, fail_when_full, buffer)
-        return Watch(lambda: self._native.watch(*options), conv.batch)
+        return Watch(lambda: self._native.watch(*options), same)
 
     def session(self, *, ttl: float | None = None, allow_short_ttl: bool = False) -> Session:
         """Create a session: ``with client.session(ttl=15) as session:``.
