@@ -15,7 +15,6 @@ from folkmoot import (
     NoInstances,
     Registration,
 )
-from folkmoot._requests import outward_address
 
 from .conftest import eventually
 from .testd import Store
@@ -92,9 +91,11 @@ async def test_an_instance_may_be_deregistered_within_its_block(client: Client) 
         assert await registry.resolve("users") == ()
 
 
-def test_the_outward_address_is_found_for_every_kind_of_endpoint() -> None:
-    for endpoint in ("127.0.0.1:2379", "http://127.0.0.1:2379", "dns:///127.0.0.1:2379"):
-        assert outward_address([endpoint]) == "127.0.0.1"
+async def test_the_host_is_found_for_every_kind_of_endpoint(client: Client) -> None:
+    address = client._native.endpoints()[0].removeprefix("http://")
+    for endpoint in (address, f"http://{address}", f"dns:///{address}"):
+        async with Client(endpoint) as other, other.registry().register("users", port=1, drain=0):
+            assert [instance.host for instance in await other.registry().resolve("users")] == ["127.0.0.1"]
 
 
 async def test_invalid_records_in_the_registry_are_ignored(client: Client) -> None:

@@ -582,7 +582,7 @@ class Client(ClientBase):
     def registry(self, namespace: str = "default", *, zone: str = "") -> Registry:
         """Return the service registry. ``zone`` is this process's zone, which balancers prefer."""
         registry = self._native.registry(enc.text(namespace, "namespace"), enc.text(zone, "zone", empty=True))
-        return Registry(registry, namespace, self._options["endpoints"] or [])
+        return Registry(registry, namespace, self._native)
 
     def config(self, namespace: str) -> Config:
         """Return the configuration of a namespace."""

@@ -14,8 +14,8 @@ from ._balancer import Balancer, prober
 from ._call import Call, run, same
 from ._crash import crash_reason
 from ._errors import Closed
-from ._requests import attributes, health, outward_address, policy, register_call
-from ._scope import Acquire, Held, MaybeAwaitable, blocking, callback_loop
+from ._requests import attributes, health, policy, register_call
+from ._scope import Acquire, Held, MaybeAwaitable, callback_loop
 from ._stream import Stream
 from ._types import Health, Instance, OnConflict, Policy, RegistrationEvent, ServiceEvent
 
@@ -104,10 +104,10 @@ class ServiceWatch(Stream[ServiceEvent]):
 class Registry:
     """The service registry of a namespace."""
 
-    def __init__(self, registry: native.Registry, namespace: str, endpoints: list[str]) -> None:
+    def __init__(self, registry: native.Registry, namespace: str, client: native.Client) -> None:
         self._native = registry
         self._namespace = namespace
-        self._endpoints = endpoints
+        self._client = client
 
     @property
     def namespace(self) -> str:
@@ -138,8 +138,10 @@ class Registry:
         ``async with registry.register("users", port=8080):`` drains the instance for ``drain`` seconds at the
         end, and deregisters it. Without ``async with``, do both yourself.
 
-        ``host`` defaults to the local address used to reach the store, and ``id`` to the instance id, plus
-        the port if that id is generated. ``ttl`` is how long the instance stays registered without contact
+        ``host`` defaults to ``FOLKMOOT_ADVERTISE_HOST``, or else to the local address used to reach the
+        store. ``id`` defaults to the instance id, plus the port if that id is generated.
+
+        ``ttl`` is how long the instance stays registered without contact
         with the store, 15 s by default. ``health`` is a check that runs at once, and then every five seconds.
 
         If the store is unavailable, the call logs a warning, and the instance registers when it is back.
@@ -147,7 +149,7 @@ class Registry:
         grace = enc.seconds(drain, "drain")
 
         async def acquire() -> Registration:
-            where = await blocking(lambda: outward_address(self._endpoints)) if host is None else host
+            where = await run(Call(self._client.advertised_host([], None), same)) if host is None else host
             pending = register_call(
                 self._native,
                 service,
@@ -184,7 +186,7 @@ class Registry:
             enc.texts(tags, "tags"),
             attributes({} if attrs is None else attrs),
         )
-        return Registry(registry, self._namespace, self._endpoints)
+        return Registry(registry, self._namespace, self._client)
 
     async def resolve(self, service: str) -> tuple[Instance, ...]:
         """Return the current instances of a service."""

@@ -6,11 +6,9 @@ import asyncio
 import dataclasses
 import json
 import os
-import socket
 import sys
 from collections.abc import Mapping
 from typing import Any, TypedDict
-from urllib.parse import urlsplit
 
 from . import _convert as conv
 from . import _encode as enc
@@ -341,27 +339,6 @@ class AuthBase:
 
     def _permissions(self, role: object) -> Call[tuple[Permission, ...]]:
         return Call(self._native.role_permissions(enc.text(role, "role")), conv.permissions)
-
-
-def outward_address(endpoints: list[str], wanted: int = socket.AF_UNSPEC) -> str:
-    """Return the local address that this machine uses to reach the store. Sends nothing."""
-    for endpoint in ",".join(endpoints).split(","):
-        endpoint = endpoint.strip().removeprefix("dns:///")
-        parts = urlsplit(endpoint if "://" in endpoint else f"//{endpoint}")
-        if not parts.hostname:
-            continue
-        try:
-            found = socket.getaddrinfo(parts.hostname, parts.port or 2379, wanted, socket.SOCK_DGRAM)
-        except OSError:
-            continue
-        for family, kind, protocol, _, address in found:
-            try:
-                with socket.socket(family, kind, protocol) as way:
-                    way.connect(address)
-                    return str(way.getsockname()[0])
-            except OSError:
-                continue
-    raise ValueError("host could not be determined, because no endpoint is reachable; pass the argument host")
 
 
 def register_call(

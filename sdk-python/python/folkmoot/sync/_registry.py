@@ -14,10 +14,10 @@ from .. import _native as native
 from .._balancer import Balancer, prober
 from .._crash import crash_reason
 from .._errors import Closed
-from .._requests import attributes, health, outward_address, policy, register_call
+from .._requests import attributes, health, policy, register_call
 from .._types import Health, Instance, OnConflict, Policy, RegistrationEvent, ServiceEvent
 from ._call import Call, run, same
-from ._scope import Held, blocking, callback_loop
+from ._scope import Held, callback_loop
 from ._stream import Stream
 
 _CheckResult = Health | str | bool | tuple[Health | str | bool, str]
@@ -105,10 +105,10 @@ class ServiceWatch(Stream[ServiceEvent]):
 class Registry:
     """The service registry of a namespace."""
 
-    def __init__(self, registry: native.Registry, namespace: str, endpoints: list[str]) -> None:
+    def __init__(self, registry: native.Registry, namespace: str, client: native.Client) -> None:
         self._native = registry
         self._namespace = namespace
-        self._endpoints = endpoints
+        self._client = client
 
     @property
     def namespace(self) -> str:
@@ -139,8 +139,10 @@ class Registry:
         ``with registry.register("users", port=8080):`` drains the instance for ``drain`` seconds at the
         end, and deregisters it. Without ``with``, do both yourself.
 
-        ``host`` defaults to the local address used to reach the store, and ``id`` to the instance id, plus
-        the port if that id is generated. ``ttl`` is how long the instance stays registered without contact
+        ``host`` defaults to ``FOLKMOOT_ADVERTISE_HOST``, or else to the local address used to reach the
+        store. ``id`` defaults to the instance id, plus the port if that id is generated.
+
+        ``ttl`` is how long the instance stays registered without contact
         with the store, 15 s by default. ``health`` is a check that runs at once, and then every five seconds.
 
         If the store is unavailable, the call logs a warning, and the instance registers when it is back.
@@ -148,7 +150,7 @@ class Registry:
         grace = enc.seconds(drain, "drain")
 
         def acquire() -> Registration:
-            where = blocking(lambda: outward_address(self._endpoints)) if host is None else host
+            where = run(Call(self._client.advertised_host([], None), same)) if host is None else host
             pending = register_call(
                 self._native,
                 service,
@@ -185,7 +187,7 @@ class Registry:
             enc.texts(tags, "tags"),
             attributes({} if attrs is None else attrs),
         )
-        return Registry(registry, self._namespace, self._endpoints)
+        return Registry(registry, self._namespace, self._client)
 
     def resolve(self, service: str) -> tuple[Instance, ...]:
         """Return the current instances of a service."""
