@@ -156,6 +156,8 @@ function operation(ops, one) {
 
 const registry = (args) =>
   client.registry(text(args.namespace), { zone: text(args.zone) }).matching(args.filter ?? {})
+const cache = (args) =>
+  args.cache ? { cacheDir: folder, cacheMaxAgeMs: (args.cache_max_age ?? 3600) * 1000 } : {}
 const election = (args) => needSession().election(text(args.name))
 const mutex = (args) =>
   needSession().mutex(text(args.name), {
@@ -211,7 +213,7 @@ const opens = {
     return [{ ...events, kind: 'registration', registration }, { id: registration.id }]
   },
   'registry.subscribe': async (args) => [
-    stream(await registry(args).subscribe(text(args.service)), show.serviceEvent),
+    stream(await registry(args).subscribe(text(args.service), cache(args)), show.serviceEvent),
     {},
   ],
   'registry.subscribe_all': async (args) => [
@@ -220,7 +222,8 @@ const opens = {
   ],
   'registry.balancer': async (args) => {
     const policy = (args.policy || 'round_robin').replace('_', '-')
-    return [{ kind: 'balancer', balancer: await registry(args).balancer(text(args.service), { policy }) }, {}]
+    const balancer = await registry(args).balancer(text(args.service), { policy, ...cache(args) })
+    return [{ kind: 'balancer', balancer }, {}]
   },
   'config.open': async (args, signal) => {
     const reader = await client.config(text(args.namespace)).typed(settings, {

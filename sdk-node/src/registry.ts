@@ -164,6 +164,14 @@ function isAbort(thrown: unknown, signal: AbortSignal | undefined): boolean {
   return nameOf(thrown) === 'AbortError' || (signal?.aborted === true && thrown === signal.reason)
 }
 
+/** Lets a balancer or a subscription start while the store is unreachable. */
+export interface CacheOptions {
+  /** Directory for the instances, which are used if the store doesn't answer at the start. */
+  cacheDir?: string | undefined
+  /** For how long they are used after they were last current, in milliseconds; an hour by default. */
+  cacheMaxAgeMs?: number | undefined
+}
+
 /** The service registry of a namespace. */
 export class Registry {
   readonly #native: native.Registry
@@ -253,10 +261,11 @@ export class Registry {
     return (await call(options, (cancel) => this.#native.resolve(name, cancel))) as Instance[]
   }
   /** Watches the instances of a service: all instances first, then each change. */
-  subscribe(service: string, options?: StreamOptions): Promise<Stream<ServiceEvent>> {
-    check.known('options of subscribe', options, ['ref', 'signal'])
+  subscribe(service: string, options?: StreamOptions & CacheOptions): Promise<Stream<ServiceEvent>> {
+    check.known('options of subscribe', options, ['cacheDir', 'cacheMaxAgeMs', 'ref', 'signal'])
     const name = check.text('service', service)
-    return opened(options, (cancel) => this.#native.subscribe(name, cancel), serviceEvent)
+    const registry = this.#cached(options)
+    return opened(options, (cancel) => registry.subscribe(name, cancel), serviceEvent)
   }
   /** Returns the sorted names of the services that have an instance. */
   async services(options?: CallOptions): Promise<string[]> {
@@ -264,19 +273,26 @@ export class Registry {
     return await call(options, (cancel) => this.#native.services(cancel))
   }
   /** Watches all services of the namespace: all instances first, then each change. */
-  subscribeAll(options?: StreamOptions): Promise<Stream<ServiceEvent>> {
-    check.known('options of subscribeAll', options, ['ref', 'signal'])
-    return opened(options, (cancel) => this.#native.subscribeAll(cancel), serviceEvent)
+  subscribeAll(options?: StreamOptions & CacheOptions): Promise<Stream<ServiceEvent>> {
+    check.known('options of subscribeAll', options, ['cacheDir', 'cacheMaxAgeMs', 'ref', 'signal'])
+    const registry = this.#cached(options)
+    return opened(options, (cancel) => registry.subscribeAll(cancel), serviceEvent)
   }
   /** Returns a balancer for a service. */
   async balancer(
     service: string,
-    options?: CallOptions & { policy?: Policy | undefined },
+    options?: CallOptions & CacheOptions & { policy?: Policy | undefined },
   ): Promise<Balancer> {
-    check.known('options of balancer', options, ['policy', 'signal'])
+    check.known('options of balancer', options, ['cacheDir', 'cacheMaxAgeMs', 'policy', 'signal'])
     const name = check.text('service', service)
     const policy = check.oneOf('policy', options?.policy ?? 'round-robin', POLICIES)
-    return new Balancer(await call(options, (cancel) => this.#native.balancer(name, policy, cancel)))
+    const registry = this.#cached(options)
+    return new Balancer(await call(options, (cancel) => registry.balancer(name, policy, cancel)))
+  }
+  #cached(options: CacheOptions | undefined): native.Registry {
+    const dir = check.maybe(options?.cacheDir, (dir) => check.text('cacheDir', dir))
+    const maxAge = check.maybe(options?.cacheMaxAgeMs, (age) => check.millis('cacheMaxAgeMs', age))
+    return this.#native.cached(dir, maxAge)
   }
 }
 
