@@ -3,7 +3,10 @@ package io.folkmoot;
 import io.folkmoot.internal.Records;
 import io.folkmoot.internal.calls.NativeRegistration;
 import io.folkmoot.internal.calls.NativeRegistry;
+import java.nio.file.Path;
+import java.time.Duration;
 import java.util.List;
+import java.util.Objects;
 import java.util.concurrent.CompletableFuture;
 
 /** The services of one namespace. */
@@ -32,6 +35,19 @@ public final class Registry {
     /** Returns a registry whose {@code resolve}, {@code subscribe} and {@code balancer} find only such instances. */
     public Registry matching(Filter filter) {
         return new Registry(handle.matching(filter.toNative()));
+    }
+
+    /**
+     * Returns a registry whose subscriptions and balancers save their instances here, so that the program can start
+     * while the store is unreachable. Configurations may share the folder.
+     */
+    public Registry cacheDir(Path folder) {
+        return new Registry(handle.cached(folder.toString(), null));
+    }
+
+    /** Returns a registry that uses cached instances for this long after they were last current; an hour by default. */
+    public Registry cacheMaxAge(Duration maxAge) {
+        return new Registry(handle.cached(null, Objects.requireNonNull(maxAge, "maxAge")));
     }
 
     /** Returns the current instances of a service. */

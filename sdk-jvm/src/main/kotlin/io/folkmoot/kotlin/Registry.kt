@@ -9,6 +9,7 @@ import io.folkmoot.OnConflict
 import io.folkmoot.Policy
 import io.folkmoot.RegistrationEvent
 import io.folkmoot.ServiceEvent
+import java.nio.file.Path
 import kotlin.time.Duration
 import kotlin.time.toJavaDuration
 import kotlinx.coroutines.runBlocking
@@ -60,6 +61,12 @@ public class Registry internal constructor(private val java: io.folkmoot.Registr
         attrs.forEach(filter::attr)
         return Registry(java.matching(filter))
     }
+
+    /** Returns a registry whose subscriptions and balancers can start from this folder while the store is unreachable. */
+    public fun cacheDir(folder: Path): Registry = Registry(java.cacheDir(folder))
+
+    /** Returns a registry that uses cached instances for this long after they were last current; an hour by default. */
+    public fun cacheMaxAge(maxAge: Duration): Registry = Registry(java.cacheMaxAge(maxAge.toJavaDuration()))
 
     /** Returns the current instances of a service. */
     public suspend fun resolve(service: String): List<Instance> = java.resolveAsync(service).await()

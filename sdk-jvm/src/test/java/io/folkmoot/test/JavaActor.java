@@ -233,7 +233,8 @@ public final class JavaActor {
         var filter = new Filter().version(wanted.textOrNull("version")).zone(wanted.textOrNull("zone"));
         wanted.texts("tags").forEach(filter::tag);
         wanted.attrs().forEach(filter::attr);
-        return client.registry(a.text("namespace"), a.text("zone")).matching(filter);
+        Registry registry = client.registry(a.text("namespace"), a.text("zone")).matching(filter);
+        return a.flag("cache") ? registry.cacheDir(folder).cacheMaxAge(a.seconds("cache_max_age", 3600)) : registry;
     }
 
     private Config config(Args a) {

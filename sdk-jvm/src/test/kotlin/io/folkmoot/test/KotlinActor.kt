@@ -51,7 +51,7 @@ object KotlinActor {
         fun registry() = with(a.`object`("filter")) {
             client.registry(a.text("namespace"), a.text("zone"))
                 .matching(textOrNull("version"), textOrNull("zone"), texts("tags"), attrs())
-        }
+        }.let { if (a.flag("cache")) it.cacheDir(folder).cacheMaxAge(a.time("cache_max_age", 3600.0)) else it }
         fun config() = client.config(a.text("namespace"))
         return when (op) {
             "hello" -> hello(a)
