@@ -197,7 +197,7 @@ proptest! {
                 assert!(deliveries.borrow_mut().insert((message.id.clone(), message.attempt)));
 
                 sleep(u32::from(message.value[0]) * MILLISECOND).await;
-                if message.attempt <= message.value[1].into() {
+                if message.attempt <= u32::from(message.value[1]) {
                     return Err("fails");
                 }
                 done.borrow_mut().insert(message.id);
