@@ -69,7 +69,7 @@ public final class FolkmootAutoConfiguration {
 
         @Bean
         Discovery folkmootDiscoveryClient(Client client, FolkmootProperties properties, Heartbeats heartbeats) {
-            return new Discovery(client.registry(properties.namespace()), properties.namespace(), heartbeats);
+            return new Discovery(properties.discoveryRegistry(client), properties.namespace(), heartbeats);
         }
 
         /** A fallback, because an application that migrates also has the registration of its old registry. */

@@ -3,6 +3,7 @@ package io.folkmoot.spring;
 import io.folkmoot.BindLeases;
 import io.folkmoot.Client;
 import io.folkmoot.OnConflict;
+import io.folkmoot.Registry;
 import io.folkmoot.Tls;
 import java.nio.file.Path;
 import java.time.Duration;
@@ -27,7 +28,7 @@ import org.springframework.util.Assert;
 record FolkmootProperties(
         @DefaultValue("true") boolean enabled, List<String> endpoints, String environment,
         @DefaultValue("default") String namespace, Auth auth, TlsFiles tls, @DefaultValue Registration registration,
-        @DefaultValue Config config, BindLeases bindLeases, String instanceId) {
+        @DefaultValue Config config, @DefaultValue Discovery discovery, BindLeases bindLeases, String instanceId) {
 
     /**
      * @param user name of the user in the store
@@ -92,6 +93,23 @@ record FolkmootProperties(
     record Config(
             String namespace, @DefaultValue List<String> extending, String cacheDir, String id,
             @DefaultValue Map<String, String> labels) {}
+
+    /**
+     * @param cacheDir folder for the instances of other services, which allows calls after a start without the store;
+     *     folkmoot.config.cache-dir by default
+     * @param cacheMaxAge time for which cached instances are used after they were last current; 1h by default
+     */
+    record Discovery(String cacheDir, Duration cacheMaxAge) {}
+
+    /** Returns the registry in which the application looks up other services. */
+    Registry discoveryRegistry(Client client) {
+        Registry registry = client.registry(namespace);
+        String cacheDir = discovery.cacheDir() == null ? config.cacheDir() : discovery.cacheDir();
+        if (cacheDir != null && !cacheDir.isEmpty()) {
+            registry = registry.cacheDir(Path.of(cacheDir));
+        }
+        return discovery.cacheMaxAge() == null ? registry : registry.cacheMaxAge(discovery.cacheMaxAge());
+    }
 
     /** Creates a client without contacting the store, so that an outage does not prevent a start. */
     Client connect() {

@@ -13,6 +13,7 @@ import io.folkmoot.Keys;
 import io.folkmoot.NewInstance;
 import io.folkmoot.Registry;
 import java.net.URI;
+import java.nio.file.Path;
 import java.util.List;
 import java.util.concurrent.BlockingQueue;
 import java.util.concurrent.Executors;
@@ -21,6 +22,7 @@ import java.util.concurrent.atomic.AtomicInteger;
 import java.util.concurrent.atomic.AtomicReference;
 import java.util.regex.Pattern;
 import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.io.TempDir;
 import org.springframework.boot.autoconfigure.ImportAutoConfiguration;
 import org.springframework.cloud.client.ServiceInstance;
 import org.springframework.cloud.client.discovery.DiscoveryClient;
@@ -75,6 +77,21 @@ class DiscoveryTest extends WithApplications {
         listener.await("[1]");
         first.deregister();
         listener.await("[]");
+    }
+
+    @Test
+    void anApplicationThatStartsWithoutTheStoreFindsItsCachedInstances(@TempDir Path cache) throws Exception {
+        client.put("services/default/users/one", "{\"Addr\": \"127.0.0.1:1\"}");
+        String[] properties = {"folkmoot.discovery.cache-dir=" + cache, "logging.level.root=off"};
+        try (var first = start(Listener.class, properties)) {
+            first.getBean(Listener.class).await("[1]");
+        }
+
+        store.stop();
+        try (var second = start(Listener.class, properties)) {
+            assertEquals(1, second.getBean(DiscoveryClient.class).getInstances("users").size());
+        }
+        store.start();
     }
 
     @Test
