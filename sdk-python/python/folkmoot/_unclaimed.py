@@ -38,7 +38,9 @@ class _Outcome:
     def notify(self, loop: AbstractEventLoop, future: Future[None]) -> bool:
         remaining = self._remaining()
         if 0 < remaining < math.inf:
-            self._timer = loop.call_later(remaining, lambda: None if future.done() else future.set_result(None))
+            self._timer = loop.call_later(
+                remaining, lambda: None if future.done() else future.set_result(None)
+            )
         return remaining == 0
 
     def fetch(self) -> object:
