@@ -23,7 +23,7 @@ import {
   header,
 } from './dispatcher.js'
 import { CallError, Exchange, type ServedBy } from './exchange.js'
-import { type Balancer, Registry } from './registry.js'
+import { type Balancer, checkedPolicy, Registry } from './registry.js'
 
 export type { ServedBy }
 
@@ -95,8 +95,8 @@ class Services {
     check.record('options', options)
     const { registry, attempts, hashHeader, dispatcher, ...others } = options
     // Rejects a misspelt option now, and not at the first request.
-    check.known('options of serviceFetch', others, ['policy', 'cacheDir', 'cacheMaxAgeMs'])
-    if ((others.policy === 'ring-hash') !== (hashHeader !== undefined)) {
+    const policy = checkedPolicy("the balancer's options of serviceFetch", others)
+    if ((policy === 'ring-hash') !== (hashHeader !== undefined)) {
       throw new TypeError('the policy ring-hash and hashHeader need each other; pass both')
     }
     if (registry !== undefined && !(registry instanceof Registry)) {

@@ -142,6 +142,12 @@ function serviceEvent(out: native.ServiceEvent): ServiceEvent {
 export type Policy = 'round-robin' | 'weighted-random' | 'p2c' | 'ring-hash'
 const POLICIES: readonly Policy[] = ['round-robin', 'weighted-random', 'p2c', 'ring-hash']
 
+/** @internal Rejects unknown options of a balancer, and returns its policy. */
+export function checkedPolicy(name: string, options: { policy?: Policy | undefined } | undefined): Policy {
+  check.known(name, options, ['cacheDir', 'cacheMaxAgeMs', 'policy', 'signal'])
+  return check.oneOf('policy', options?.policy ?? 'round-robin', POLICIES)
+}
+
 function numbers(name: string, given: Record<string, number>): Record<string, number> {
   const entries = Object.entries(check.record(name, given))
   return Object.fromEntries(
@@ -283,9 +289,8 @@ export class Registry {
     service: string,
     options?: CallOptions & CacheOptions & { policy?: Policy | undefined },
   ): Promise<Balancer> {
-    check.known('options of balancer', options, ['cacheDir', 'cacheMaxAgeMs', 'policy', 'signal'])
+    const policy = checkedPolicy('options of balancer', options)
     const name = check.text('service', service)
-    const policy = check.oneOf('policy', options?.policy ?? 'round-robin', POLICIES)
     const registry = this.#cached(options)
     return new Balancer(await call(options, (cancel) => registry.balancer(name, policy, cancel)))
   }
