@@ -12,8 +12,9 @@ or TRACE, or if it has an ``Idempotency-Key`` header. A response is never retrie
 from __future__ import annotations
 
 import os
+from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Callable, Iterator
-from functools import partial
+from functools import lru_cache
 from typing import Any, Generic, TypeVar
 
 import httpx
@@ -27,6 +28,19 @@ _Base = TypeVar("_Base", httpx.BaseTransport, httpx.AsyncBaseTransport)
 
 # httpx keeps 20 idle connections, with which a round robin over more instances would reuse none.
 _LIMITS = httpx.Limits(max_connections=100, max_keepalive_connections=100)
+_ADDRESSES_MAX = 1024
+
+
+@lru_cache(_ADDRESSES_MAX)
+def _checked_host(host: str) -> str:
+    return httpx.URL(scheme="http", host=host)._uri_reference.host
+
+
+def _moved(url: httpx.URL, host: str, port: int) -> httpx.URL:
+    """Return ``url.copy_with(host=host, port=port)``, without parsing the whole URL again."""
+    moved = httpx.URL(url)
+    moved._uri_reference = url._uri_reference._replace(host=_checked_host(host), port=port)
+    return moved
 
 
 def _failure(error: BaseException) -> Failure:
@@ -101,9 +115,7 @@ class _Download(httpx.SyncByteStream, httpx.AsyncByteStream):
         _name_service(self._exchange, error)
 
 
-class _Transport(Generic[_Base]):
-    _default_base: partial[_Base]
-
+class _Transport(ABC, Generic[_Base]):
     def __init__(
         self,
         service: str,
@@ -128,9 +140,13 @@ class _Transport(Generic[_Base]):
         if base is not None and not callable(base):
             raise TypeError(f"base must be a function that returns a transport, not {type(base).__name__}")
         self._service = Service(service, registry, lifecycle, attempts, hash_header, balancer)
-        self._make_base: Callable[[], _Base] = base or type(self)._default_base
+        self._make_base: Callable[[], _Base] = base or self._default_base
         self._bases: dict[int, _Base] = {os.getpid(): self._make_base()}
         """By process id, because a forked child must not use the connections of its parent."""
+
+    @staticmethod
+    @abstractmethod
+    def _default_base() -> _Base: ...
 
     def _base(self) -> _Base:
         pid = os.getpid()
@@ -152,7 +168,7 @@ class _Transport(Generic[_Base]):
         is_in_memory = isinstance(request.stream, httpx.ByteStream)
         return httpx.Request(
             request.method,
-            request.url.copy_with(host=host, port=port),
+            _moved(request.url, host, port),
             headers=request.headers,
             stream=request.stream if is_in_memory else _Upload(exchange, request.stream),
             extensions={"sni_hostname": self._service.host, **request.extensions, "timeout": timeouts},
@@ -168,7 +184,9 @@ def _observed(exchange: Exchange, response: httpx.Response) -> httpx.Response:
 class Transport(_Transport[httpx.BaseTransport], httpx.BaseTransport):
     """Sends the requests of an ``httpx.Client`` to the instances of one service."""
 
-    _default_base = partial(httpx.HTTPTransport, limits=_LIMITS)
+    @staticmethod
+    def _default_base() -> httpx.BaseTransport:
+        return httpx.HTTPTransport(limits=_LIMITS)
 
     def handle_request(self, request: httpx.Request) -> httpx.Response:
         """Send a request. Without a usable instance, raise ``httpx.ConnectError``."""
@@ -198,7 +216,9 @@ class Transport(_Transport[httpx.BaseTransport], httpx.BaseTransport):
 class AsyncTransport(_Transport[httpx.AsyncBaseTransport], httpx.AsyncBaseTransport):
     """Sends the requests of an ``httpx.AsyncClient`` to the instances of one service. It needs asyncio."""
 
-    _default_base = partial(httpx.AsyncHTTPTransport, limits=_LIMITS)
+    @staticmethod
+    def _default_base() -> httpx.AsyncBaseTransport:
+        return httpx.AsyncHTTPTransport(limits=_LIMITS)
 
     async def handle_async_request(self, request: httpx.Request) -> httpx.Response:
         """Send a request. Without a usable instance, raise ``httpx.ConnectError``."""

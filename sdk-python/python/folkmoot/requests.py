@@ -15,6 +15,7 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Generator, Iterable, Iterator
 from contextvars import ContextVar
+from copy import copy as shallow_copy
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, TypeVar
@@ -248,8 +249,8 @@ class Adapter(HTTPAdapter):
     def _for_instances(
         self, exchange: Exchange, request: requests.PreparedRequest
     ) -> requests.PreparedRequest:
-        copy: Any = requests.PreparedRequest()
-        vars(copy).update(vars(request))
+        # `request.copy()` would also copy the cookie jar, which is slow.
+        copy: Any = shallow_copy(request)
         copy.headers = request.headers.copy()
         copy.headers.setdefault("Host", self._service.host)
         # After a redirect, the session adds the password of a proxy that this request doesn't use.
