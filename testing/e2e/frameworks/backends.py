@@ -7,6 +7,7 @@ import threading
 from dataclasses import dataclass
 from email.message import Message
 from http.server import BaseHTTPRequestHandler
+from typing import Any, cast
 
 from harness import HOST
 
@@ -26,6 +27,8 @@ class Received:
 class Handler(BaseHTTPRequestHandler):
     """Its public methods are the behaviours of a backend."""
 
+    server: Any
+    """The `Backend`."""
     protocol_version = "HTTP/1.1"
     disable_nagle_algorithm = True
 
@@ -64,7 +67,7 @@ class Handler(BaseHTTPRequestHandler):
         self.wfile.write(head + b"5\r\nfirst\r\n")
         self.hang()
 
-    def log_message(self, *_: object) -> None:
+    def log_message(self, format: str, *args: Any) -> None:
         pass
 
     def _reply(self, status: int, headers: str = "") -> None:
@@ -133,4 +136,4 @@ class Backend:
             if self._tls:
                 connection = self._tls.wrap_socket(connection, server_side=True)
             with connection:
-                Handler(connection, peer, self)
+                Handler(connection, peer, cast(Any, self))

@@ -29,7 +29,7 @@ CLIENTS = ["go", "httpx", "httpx-async", "requests", "fetch", "axios"]
 DEFAULTS = {"headers": {}, "body": "", "chunks": [], "break_upload": False, "first_chunk": False, "cancel": 0}
 
 
-def command(client: str) -> list[object]:
+def command(client: str) -> list[str | Path]:
     if client == "go":
         return [os.environ["GO_HTTP_CALLER"]]
     if client in ("fetch", "axios"):
@@ -110,8 +110,9 @@ class Caller:
     def call(self, method: str = "GET", path: str = "/", scheme: str = "http", **options: Any) -> dict[str, Any]:
         url = f"{scheme}://{self.service}{path}"
         call = {**DEFAULTS, "timeout": HANG_SECONDS, "service": self.service, "method": method, "url": url, **options}
+        assert self._process.stdin and self._process.stdout
         print(json.dumps(call), file=self._process.stdin, flush=True)
-        return json.loads(self._process.stdout.readline())
+        return dict(json.loads(self._process.stdout.readline()))
 
     def failures(self, count: int, *arguments: Any, **options: Any) -> list[dict[str, Any]]:
         """Makes `count` calls, and returns the answers that aren't a 200."""

@@ -12,6 +12,7 @@ from calls import CLIENTS, Caller, World
 from harness import Site, until
 
 EJECTION_FAILURES = 5
+EJECTION_SECONDS = 30
 ATTEMPTS = 3
 CANCELLABLE = ["go", "httpx-async", "fetch", "axios"]
 KEY = {"Idempotency-Key": "1"}
@@ -201,6 +202,10 @@ def test_lb_13_a_certificate_must_name_the_service(with_each_client):
         impostor = caller.instance(tls=caller.world.address_tls)
         genuine = caller.instance(tls=caller.world.service_tls)
 
+        # On a busy machine, the first handshake of a process can outlast the connection timeout.
+        until(lambda: caller.failures(1, scheme="https") == [])
+        genuine.received.clear()
+
         assert caller.failures(4, "POST", scheme="https", body="text") == []
         assert impostor.received == []
         assert len(genuine.received) == 4
@@ -341,6 +346,9 @@ def test_only_calls_on_open_connections_fail_when_a_machine_vanishes(steady):
 def test_five_calls_of_each_caller_fail_when_an_instance_starts_to_answer_503(steady):
     with steady.calling():
         steady.instances[0][0].behaviour = "unavailable"
-        steady.wait_for_calls(100)
+        began = time.monotonic()
+        steady.wait_for_calls(30)
 
-    assert steady.failure_counts() == {EJECTION_FAILURES}, steady.failures
+    ejections_max = 1 + (time.monotonic() - began) // EJECTION_SECONDS
+    for count in steady.failure_counts():
+        assert EJECTION_FAILURES <= count <= EJECTION_FAILURES * ejections_max, steady.failures

@@ -9,15 +9,33 @@ const axios = require('axios')
 const { serviceFetch } = require('folkmoot/fetch')
 
 // Requests for other hosts must stay on this machine.
-dns.lookup = (host, _options, done) => process.nextTick(done, new Error(`no such host ${host}`))
+/** @type {(host: string, options: object, done: () => void) => void} */
+const lookup = (host, _options, done) => process.nextTick(done, new Error(`no such host ${host}`))
+Object.assign(dns, { lookup })
+
+/**
+ * @typedef {object} Call
+ * @property {string} service
+ * @property {string} method
+ * @property {string} url
+ * @property {Record<string, string>} headers
+ * @property {string} body
+ * @property {string[]} chunks
+ * @property {boolean} break_upload
+ * @property {boolean} first_chunk
+ * @property {number} timeout
+ * @property {number} cancel
+ */
 
 const fetches = new Map()
 
+/** @param {string} service */
 function fetchFor(service) {
   if (!fetches.has(service)) fetches.set(service, serviceFetch(service))
   return fetches.get(service)
 }
 
+/** @param {Call} call */
 function body(call) {
   if (call.chunks.length === 0) return call.body || undefined
   const chunks = [...call.chunks]
@@ -30,6 +48,7 @@ function body(call) {
   })
 }
 
+/** @param {Call} call */
 function cancellation(call) {
   if (!call.cancel) return undefined
   const controller = new AbortController()
@@ -37,23 +56,26 @@ function cancellation(call) {
   return controller.signal
 }
 
-async function read(call, stream) {
-  let text = ''
-  for await (const chunk of stream ?? []) {
-    text += Buffer.from(chunk)
-    if (call.first_chunk) break
-  }
-  return text
+/** @param {ReadableStream} stream */
+async function firstChunk(stream) {
+  const reader = stream.getReader()
+  const { value } = await reader.read()
+  // With axios on Node 26, the promise stays pending while the server is silent.
+  reader.cancel().catch(() => {})
+  return `${Buffer.from(value)}`
 }
 
+/** @param {Call} call */
 async function withFetch(call) {
   const { method, headers } = call
   const signal = cancellation(call) ?? AbortSignal.timeout(call.timeout * 1000)
   const init = { method, headers, signal, body: body(call), duplex: 'half' }
   const response = await fetchFor(call.service)(call.url, init)
-  return { status: response.status, body: await read(call, response.body), url: response.url }
+  const text = call.first_chunk ? await firstChunk(response.body) : await response.text()
+  return { status: response.status, body: text, url: response.url }
 }
 
+/** @param {Call} call */
 async function withAxios(call) {
   const { method, url, headers } = call
   const response = await axios.request({
@@ -68,12 +90,12 @@ async function withAxios(call) {
     responseType: call.first_chunk ? 'stream' : 'text',
     validateStatus: null,
   })
-  return { status: response.status, body: call.first_chunk ? await read(call, response.data) : response.data }
+  return { status: response.status, body: call.first_chunk ? await firstChunk(response.data) : response.data }
 }
 
-const [send, OwnError] = { fetch: [withFetch, TypeError], axios: [withAxios, axios.AxiosError] }[
-  process.argv[2]
-]
+const isAxios = process.argv[2] === 'axios'
+const send = isAxios ? withAxios : withFetch
+const OwnError = isAxios ? axios.AxiosError : TypeError
 
 for await (const line of createInterface({ input: process.stdin })) {
   const result = await send(JSON.parse(line)).catch((error) => ({
