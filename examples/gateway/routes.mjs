@@ -4,6 +4,7 @@
 //   example/gateway/upstreams/ID   {"service": "greeter", "policy": "p2c", "retries": 5}
 
 import { prefix } from 'folkmoot'
+import { serviceFetch } from 'folkmoot/fetch'
 
 const ROOT = 'example/gateway/'
 
@@ -20,7 +21,7 @@ function limiter({ count, seconds }) {
 export class Routes {
   /** The last valid content of each key, by its name below ROOT. */
   #items = new Map()
-  #balancers = new Map()
+  #fetches = new Map()
   #client
 
   constructor(client) {
@@ -38,7 +39,7 @@ export class Routes {
   async load() {
     const { header, kvs } = await this.#client.get(prefix(ROOT))
     const gone = new Set(this.#items.keys())
-    for (const kv of kvs) gone.delete(await this.#apply('put', kv))
+    for (const kv of kvs) gone.delete(this.#apply('put', kv))
     for (const name of gone) this.#items.delete(name)
     return header.revision
   }
@@ -51,7 +52,7 @@ export class Routes {
         for await (const { events } of await this.#client.watch(prefix(ROOT), {
           fromRevision: revision + 1n,
         })) {
-          for (const { type, kv } of events) await this.#apply(type, kv)
+          for (const { type, kv } of events) this.#apply(type, kv)
         }
       } catch (error) {
         if (this.#client.closed) return
@@ -63,28 +64,28 @@ export class Routes {
     }
   }
 
-  async #apply(type, { key, value }) {
+  #apply(type, { key, value }) {
     const name = `${key}`.slice(ROOT.length)
     try {
       if (type === 'delete') this.#items.delete(name)
-      else this.#items.set(name, await this.#build(name, JSON.parse(`${value}`)))
+      else this.#items.set(name, this.#build(name, JSON.parse(`${value}`)))
       console.log(`${type} ${name}`)
     } catch (error) {
-      if (error.retryable) throw error
       console.log(`rejected ${name}: ${error.message}`)
     }
     return name
   }
 
-  async #build(name, { prefix, upstream, limit, service, policy = 'p2c', retries = 0 }) {
+  #build(name, { prefix, upstream, limit, service, policy = 'p2c', retries = 0 }) {
     if (name.startsWith('routes/')) {
       if (typeof prefix !== 'string' || !upstream) throw new TypeError('a route needs prefix and upstream')
       return { prefix, upstream, admits: limit ? limiter(limit) : () => true }
     }
-    const id = `${service}/${policy}`
-    if (!this.#balancers.has(id)) {
-      this.#balancers.set(id, await this.#client.registry().balancer(service, { policy }))
+    const id = `${service}/${policy}/${retries}`
+    if (!this.#fetches.has(id)) {
+      const options = { registry: this.#client.registry(), policy, attempts: retries + 1 }
+      this.#fetches.set(id, serviceFetch(service, options))
     }
-    return { balancer: this.#balancers.get(id), retries }
+    return { origin: `http://${service}`, fetch: this.#fetches.get(id) }
   }
 }
