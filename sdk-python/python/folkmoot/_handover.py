@@ -68,7 +68,8 @@ class Handover:
             is_decided = is_stopping is None or waited > SUPERVISOR_WAIT
             is_starting = await self._has_starting_sibling()
             if is_decided and (not is_starting or waited > server.successor_wait):
-                server.is_replaced = is_starting or is_stopping is False
+                # Without a successor and without a port that stays open, callers must move away.
+                server.is_replaced = server.keeps_port if is_starting else is_stopping is False
                 return
             await pause(POLL_INTERVAL)
 

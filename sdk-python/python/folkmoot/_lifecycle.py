@@ -465,7 +465,8 @@ class Lifecycle(Generic[T]):
         self._warn_of_early_kill()
 
     async def _register(self, host: str, port: int) -> None:
-        instance = {**self._registration_options, "service": self._service, "host": host, "port": port}
+        instance = dict(self._registration_options)
+        instance.update(service=self._service, host=host, port=port)
         # A stand-in gets a copy of these.
         instance["tags"] = enc.texts(instance.get("tags", ()), "tags")
         self._registration = await self.client.registry(self._namespace).register(**instance, drain=0)

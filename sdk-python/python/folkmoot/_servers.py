@@ -18,7 +18,7 @@ from typing import Any
 
 from . import _os
 
-SUCCESSOR_WAIT = 15.0
+SUCCESSOR_WAIT = 60.0
 """Seconds for which a worker keeps serving while its successors start, unless the server has a timeout."""
 TEST_MODULES = ("pytest", "starlette.testclient", "asgi_lifespan", "litestar.testing")
 

@@ -101,6 +101,11 @@ class Service:
     def spawn(self, command: str) -> subprocess.Popen[str]:
         return self.site.spawn(sys.executable, "-m", *command.format(port=self.port).split(), log=self.log)
 
+    def wait_for_failure(self, command: str) -> None:
+        status = self.spawn(command).wait(HANG_SECONDS)
+        # Hypercorn drops the status of its only worker.
+        assert status != 0 or command.startswith("hypercorn")
+
     def pids_with(self, step: str) -> set[int]:
         lines = (self.site.folder / "steps").read_text().splitlines()
         return {int(line.split()[0]) for line in lines if line.partition(" ")[2] == step}
@@ -245,7 +250,7 @@ def test_a_development_server_registers_and_runs_the_job(service: Service, name:
 
 @pytest.mark.parametrize("name", REFUSING)
 def test_a_server_that_would_not_run_the_lifecycle_does_not_start(service: Service, name: str) -> None:
-    assert service.spawn(REFUSING[name]).wait(HANG_SECONDS) != 0
+    service.wait_for_failure(REFUSING[name])
     assert "pass autostart=False" in service.log.read_text()
 
 
@@ -253,7 +258,7 @@ def test_a_server_that_would_not_run_the_lifecycle_does_not_start(service: Servi
 def test_a_refused_registration_ends_the_server(service: Service, name: str) -> None:
     service.site.env["FOLKMOOT_INSTANCE_ID"] = "taken"
     with service.client.registry().register("api", id="taken", port=1, drain=0):
-        assert service.spawn(RELOADING[name][0] if name in RELOADING else SINGLE[name]).wait(HANG_SECONDS) != 0
+        service.wait_for_failure(RELOADING[name][0] if name in RELOADING else SINGLE[name])
     assert "AlreadyRegistered" in service.log.read_text()
 
 
