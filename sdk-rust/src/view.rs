@@ -162,7 +162,7 @@ impl PrefixView {
     }
 
     /// Returns the keys with a longer prefix.
-    pub(crate) fn below(&self, prefix: String) -> impl Iterator<Item = &KeyValue> {
+    pub fn below(&self, prefix: String) -> impl Iterator<Item = &KeyValue> {
         self.table.below(prefix.into())
     }
 

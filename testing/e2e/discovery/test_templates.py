@@ -4,12 +4,14 @@ import base64
 import json
 import os
 import random
+import re
 import shutil
 import subprocess
 
 import pytest
+from harness import b64
 from stage import PATIENCE, until
-from test_configuration import read, refusal, start, until_current
+from test_configuration import both_stores, read, refusal, start, until_current
 
 OTHER_USER = 12345
 WITHOUT_PRIVILEGES = ["setpriv", "--bounding-set=-all", "--inh-caps=-all"] if os.getuid() == 0 else []
@@ -172,6 +174,65 @@ def test_keys_outlast_an_empty_store_but_not_their_deletion(stage):
     until(lambda: out.read_text() == "1 6 new")
     stage.cli("del", "rps")
     until(lambda: out.read_text() == "1 0 new")
+
+
+def put_instance(key, port, health="UP"):
+    record = json.dumps({"Addr": f"127.0.0.1:{port}", "Metadata": {"health": health}})
+    return {"request_put": {"key": b64(f"services/default/{key}"), "value": b64(record)}}
+
+
+def delete_instance(key):
+    return {"request_delete_range": {"key": b64(f"services/default/{key}")}}
+
+
+def count_reads(stage):
+    metrics = stage.store.request("/metrics").decode()
+    return sum(map(float, re.findall(r'(?m)^grpc_server_started_total{.*"Range".* (\S+)$', metrics)))
+
+
+@pytest.mark.parametrize("names", ["services()", "range(100)"])
+def test_a_change_of_one_service_causes_no_read_of_the_others(stage, names):
+    stage.store.call("kv/txn", success=[put_instance(f"{name}/a", 1) for name in range(100)])
+    stage.store.put("services/default/7/invalid", "not a record")
+    loops = "{% for name in NAMES %}{% for one in service(name) %}{{ name }}{{ one.id }} {% endfor %}{% endfor %}"
+    template = stage.write("t.j2", loops.replace("NAMES", names))
+    out = stage.folder / "out"
+    start(stage, "render", "render", f"{template}:{out}", "--interval=1ms")
+    expected = {f"{name}a" for name in range(100)}
+    until(lambda: set(out.read_text().split()) == expected)
+
+    reads_before = count_reads(stage)
+    changes = {"7b": put_instance("7/b", 2), "8a": delete_instance("8/a"), "9a": put_instance("9/a", 1, "DOWN")}
+    for word, change in changes.items():
+        stage.store.call("kv/txn", success=[change])
+        expected ^= {word}
+        until(lambda expected=expected: set(out.read_text().split()) == expected)
+
+    # Each update asks once whether its watch is current.
+    assert count_reads(stage) - reads_before == len(changes)
+
+
+@both_stores
+def test_a_file_never_shows_half_a_transaction_of_services_and_keys(stage):
+    loops = "{% for name in services() %}{% for one in service(name) %}{{ name }}/{{ one.id }},{% endfor %}{% endfor %}"
+    template = stage.write("t.j2", "{{ key('summary') | default('') }}=" + loops + "\n")
+    start(stage, "render", "render", f"{template}:out", "--interval=1ms", "--reload=cat out >> history")
+    history = stage.folder / "history"
+    until(history.read_text)
+
+    chance = random.Random(1)
+    present = set()
+    for step in range(100):
+        key = f"{chance.choice('abc')}/{chance.choice('xy')}" if step < 99 else "last/x"
+        change = delete_instance(key) if key in present else put_instance(key, 1)
+        present ^= {key}
+        summary = "".join(f"{key}," for key in sorted(present))
+        stage.store.call("kv/txn", success=[change, {"request_put": {"key": b64("summary"), "value": b64(summary)}}])
+
+    until(lambda: f"{summary}={summary}\n" in history.read_text())
+    for line in history.read_text().splitlines():
+        summary, _, listed = line.partition("=")
+        assert summary == listed
 
 
 def test_links_stay_and_an_unwritable_folder_is_no_obstacle(stage):

@@ -95,7 +95,7 @@ impl Layout {
     }
 
     /// Returns the range that contains the records of one service, or of all.
-    pub(super) fn keys(&self, service: Option<&str>) -> Result<Keys> {
+    pub fn keys(&self, service: Option<&str>) -> Result<Keys> {
         self.check()?;
         Ok(match service {
             Some(service) => Keys::prefix(format!("{}{}/", self.prefix, segment("service", service)?)),

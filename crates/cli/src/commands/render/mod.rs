@@ -8,6 +8,7 @@ mod limit;
 mod lists;
 #[cfg(test)]
 mod meaning_tests;
+mod namespace;
 mod operators;
 mod owner;
 mod predicates;
@@ -210,7 +211,7 @@ impl RenderArgs {
         }
 
         for (index, (text, (template, _))) in texts.iter_mut().zip(&self.files).enumerate() {
-            let masked = templates.render_masked(index, sources).await?.ok_or_else(|| {
+            let masked = templates.render_masked(index, text, sources).await?.ok_or_else(|| {
                 let why = "template works, but computes with a secret; pass --show-secrets to print its text";
                 Failure::new(format!("{why}; template={template}"))
             })?;
@@ -231,7 +232,7 @@ impl RenderArgs {
     ) -> Result<()> {
         for (index, (text, (_, file))) in texts.iter().zip(&self.files).enumerate() {
             if self.writing.would_expose(file, text.as_bytes())
-                && templates.render_masked(index, sources).await?.as_ref() != Some(text)
+                && templates.render_masked(index, text, sources).await?.as_ref() != Some(text)
             {
                 let why = "the text has a secret, and everyone can read the file; run `chmod o-r` on it, or set --mode";
                 return Err(Failure::new(format!("{why}; file={}", file.display())));

@@ -1,25 +1,28 @@
 //! The parts of the store that templates use, each with a watch.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use folkmoot_client::embedding::{Position, Sightings};
 use folkmoot_client::recipes::config::{ConfigBuilder, ConfigChange, ConfigEvent, ConfigWatch, Secrets};
-use folkmoot_client::recipes::registry::{Health, Instance, Layout, ServiceView};
+use folkmoot_client::recipes::registry::{Instance, Layout, ServiceView};
 use folkmoot_client::{Client, ErrorKind, Get, KeyValue, Keys, PrefixView, ViewEvent};
+use futures_util::FutureExt as _;
 use futures_util::future::{join_all, select_all};
 use minijinja::Value;
-use minijinja::value::Serde;
 use serde_json::{Map, Value as Json};
 
+use super::namespace::{Listing, NamespaceFeed, expired_at, usable};
 use super::values::{from_bytes, from_tree};
 use crate::commands::config::note_event;
-use crate::commands::registry::document;
 use crate::failure::{Failure, Result};
 use crate::output::note;
 
 /// Pause before a watch that has failed is read again.
 const WATCH_RETRY_PAUSE: Duration = Duration::from_secs(5);
+/// Templates that name this many services of a namespace follow all of it, as those that call `services()` do.
+const SERVICE_FEEDS_MAX: usize = 64;
 /// Replaces the error of a source for publishers. That error has its name, which a template can compute from a secret.
 const UNREADABLE: &str =
     "template uses a namespace, service or key that cannot be read, see the log of render";
@@ -48,6 +51,11 @@ fn registry_of((kind, name): &Source) -> Option<(Layout, Option<&str>)> {
     }
     let (namespace, service) = name.strip_prefix("services/")?.split_once('/')?;
     Some((Layout::of(namespace), service.strip_suffix('/')))
+}
+
+/// Returns the source of `services(namespace)`.
+pub fn services_in(namespace: &str) -> Source {
+    (Kind::Services, format!("services/{namespace}/"))
 }
 
 fn note_skipped(count: u64) {
@@ -80,13 +88,18 @@ struct KeysFeed {
 enum Feed {
     Config(ConfigFeed),
     Keys(Box<KeysFeed>),
-    Services(Box<ServiceView>),
+    Service(Box<ServiceView>),
+    Namespace(Box<NamespaceFeed>),
 }
 
 pub struct Sources<'a> {
     store: Client,
     reader: Reader<'a>,
     feeds: BTreeMap<Source, Feed>,
+    /// The registry namespaces that this update has used so far, by the source of their `services()`.
+    listings: BTreeMap<Source, Arc<Listing>>,
+    /// The registry namespaces that are forbidden or too large as a whole.
+    unlistable: BTreeSet<String>,
     /// Revision at which all keys of this update are read; 0 before the first read.
     revision: i64,
     /// Whether a watch began after that revision, and so misses the changes between.
@@ -96,7 +109,16 @@ pub struct Sources<'a> {
 
 impl<'a> Sources<'a> {
     pub fn new(store: Client, reader: Reader<'a>) -> Self {
-        Self { store, reader, feeds: BTreeMap::new(), revision: 0, has_gap: false, has_failed_read: false }
+        Self {
+            store,
+            reader,
+            feeds: BTreeMap::new(),
+            listings: BTreeMap::new(),
+            unlistable: BTreeSet::new(),
+            revision: 0,
+            has_gap: false,
+            has_failed_read: false,
+        }
     }
 
     /// Starts an update: the next values are current.
@@ -104,6 +126,75 @@ impl<'a> Sources<'a> {
         self.revision = 0;
         self.has_gap = false;
         self.has_failed_read = false;
+        self.listings.clear();
+
+        // A namespace whose watch is behind would have to be read.
+        for feed in self.feeds.values_mut().filter(|feed| matches!(feed, Feed::Namespace(_))) {
+            while feed.changed().now_or_never().is_some() {}
+        }
+    }
+
+    /// Returns the registry namespaces that are followed as a whole, by their names.
+    ///
+    /// Leaves out those that are incomplete or can't be read. The templates may no longer use them, and otherwise
+    /// request their services one by one.
+    pub async fn listings(&mut self) -> Vec<(String, Arc<Listing>)> {
+        let is_complete = |feed: &Feed| matches!(feed, Feed::Namespace(feed) if !feed.is_partial());
+        let complete = self.feeds.iter().filter(|(_, feed)| is_complete(feed));
+        let sources: Vec<_> = complete.map(|(source, _)| source.clone()).collect();
+
+        let mut listings = Vec::new();
+        for source in sources {
+            if let Some((layout, _)) = registry_of(&source)
+                && let Ok(listing) = self.listing(&source).await
+            {
+                listings.push((layout.namespace().to_owned(), listing));
+            }
+        }
+        listings
+    }
+
+    /// Starts to follow the whole namespace if `wanted` has many of its services. Returns whether it has started any.
+    pub async fn widen(&mut self, wanted: &[Source]) -> bool {
+        let mut counts = BTreeMap::<_, usize>::new();
+        for (layout, _) in
+            wanted.iter().filter_map(registry_of).filter(|(layout, _)| !layout.is_of_framework())
+        {
+            *counts.entry(layout.namespace().to_owned()).or_default() += 1;
+        }
+
+        let feeds_before = self.feeds.len();
+        for (namespace, count) in counts {
+            let source = services_in(&namespace);
+            if count < SERVICE_FEEDS_MAX
+                || self.feeds.contains_key(&source)
+                || self.unlistable.contains(&namespace)
+            {
+                continue;
+            }
+            match NamespaceFeed::open(&self.store, Layout::of(&namespace)).await {
+                Ok(feed) if !feed.is_partial() => {
+                    note_skipped(feed.skipped());
+                    self.add(source, Feed::Namespace(Box::new(feed)));
+                }
+                // The reads of the services will report it.
+                Err(error)
+                    if !matches!(
+                        error.kind(),
+                        ErrorKind::PermissionDenied | ErrorKind::ResourceExhausted
+                    ) => {}
+                _ => _ = self.unlistable.insert(namespace),
+            }
+        }
+        self.feeds.len() > feeds_before
+    }
+
+    fn add(&mut self, source: Source, feed: Feed) {
+        self.feeds.insert(source, feed);
+        // The first read of keys fixes the revision of an update. A watch that opens later misses the changes in
+        // between, so `changed` must start another update.
+        let is_revision_fixed = self.revision > 0;
+        self.has_gap |= is_revision_fixed;
     }
 
     /// Returns the value of a source, and follows it from now on. A missing key and an empty namespace are undefined.
@@ -116,11 +207,7 @@ impl<'a> Sources<'a> {
     async fn read(&mut self, source: &Source) -> Result<Value> {
         if !self.feeds.contains_key(source) {
             let feed = self.open(source).await?;
-            self.feeds.insert(source.clone(), feed);
-            // The first read of keys fixes the revision of an update. A watch that opens later misses the changes
-            // in between, so `changed` must start another update.
-            let is_revision_fixed = self.revision > 0;
-            self.has_gap |= is_revision_fixed;
+            self.add(source.clone(), feed);
         }
 
         if let Feed::Config(ConfigFeed { current, .. }) = &self.feeds[source] {
@@ -130,10 +217,11 @@ impl<'a> Sources<'a> {
 
         // Keys are read from the store at one revision, and not from their watches. These advance one by one, so their
         // contents could show half a transaction.
-        if let Some((layout, service)) = registry_of(source) {
-            return self.registered(source, &layout, service).await;
+        match registry_of(source) {
+            Some((layout, Some(service))) => self.service(source, &layout, service).await,
+            Some((_, None)) => Ok(self.listing(source).await?.names()),
+            None => self.keys(source).await,
         }
-        self.keys(source).await
     }
 
     /// Returns the value of a source with its secrets hidden; `None` if it has none.
@@ -190,34 +278,29 @@ impl<'a> Sources<'a> {
         Ok(Value::from_pairs(pairs))
     }
 
-    /// Returns the usable instances of a service, or the names of all services.
-    async fn registered(&mut self, source: &Source, layout: &Layout, service: Option<&str>) -> Result<Value> {
-        let (revision, mut instances) = layout.get_at(&self.store, service, self.revision).await?;
+    /// Returns the usable instances of a service that has a watch of its own.
+    async fn service(&mut self, source: &Source, layout: &Layout, service: &str) -> Result<Value> {
+        let Feed::Service(view) = &self.feeds[source] else { unreachable!("is a source of one service") };
+        let (revision, mut instances) = layout.get_at(&self.store, Some(service), self.revision).await?;
         // The first read of an update fixes the revision of all its later reads.
         self.revision = revision;
-        if service.is_none() || !instances.iter().any(Instance::takes_calls) {
-            // The watch may not have seen the expiry yet, and the history may be compacted since it has.
-            let mut expired = layout.expired_at(&self.store, service, revision).await?;
-            if let Feed::Services(view) = &self.feeds[source] {
-                expired.extend(view.expired().filter_map(|kv| layout.read(kv)));
-            }
-            let by_name = expired.into_iter().map(|one| ((one.service.clone(), one.id.clone()), one));
-            instances.extend(BTreeMap::from_iter(by_name).into_values());
+        if !instances.iter().any(Instance::takes_calls) {
+            instances.extend(expired_at(&self.store, layout, Some(service), view, revision).await?);
+        }
+        Ok(usable(&instances))
+    }
+
+    /// Returns the services of a namespace at the revision of this update.
+    async fn listing(&mut self, source: &Source) -> Result<Arc<Listing>> {
+        if let Some(listing) = self.listings.get(source) {
+            return Ok(listing.clone());
         }
 
-        if service.is_none() {
-            let names: BTreeSet<_> = instances.into_iter().map(|instance| instance.service).collect();
-            return Ok(Value::from_iter(names));
-        }
-
-        instances.retain(|instance| instance.weight > 0);
-        let is_any_up = instances.iter().any(|instance| instance.health == Health::Up);
-        let best = if is_any_up { Health::Up } else { Health::Degraded };
-        Ok(instances
-            .iter()
-            .filter(|instance| instance.health == best)
-            .map(|instance| Serde(document(instance)))
-            .collect())
+        let Some(Feed::Namespace(feed)) = self.feeds.get_mut(source) else { unreachable!("is a namespace") };
+        let (revision, listing) = feed.listing_at(&self.store, self.revision).await?;
+        self.revision = revision;
+        self.listings.insert(source.clone(), listing.clone());
+        Ok(listing)
     }
 
     /// Opens the watch of a source. The first release of a configuration needs a verdict.
@@ -229,9 +312,14 @@ impl<'a> Sources<'a> {
                     "templates cannot read the namespace of a framework, use the agent",
                 ));
             }
+            if service.is_none() {
+                let feed = NamespaceFeed::open(&self.store, layout).await?;
+                note_skipped(feed.skipped());
+                return Ok(Feed::Namespace(Box::new(feed)));
+            }
             let view = ServiceView::open(&self.store, &layout, service).await?;
             note_skipped(view.registered().skipped());
-            return Ok(Feed::Services(Box::new(view)));
+            return Ok(Feed::Service(Box::new(view)));
         }
 
         if *kind == Kind::Config {
@@ -278,7 +366,7 @@ impl<'a> Sources<'a> {
     fn configs(&mut self) -> impl Iterator<Item = &mut ConfigFeed> {
         self.feeds.values_mut().filter_map(|feed| match feed {
             Feed::Config(config) => Some(config),
-            Feed::Keys(_) | Feed::Services(_) => None,
+            Feed::Keys(_) | Feed::Service(_) | Feed::Namespace(_) => None,
         })
     }
 
@@ -357,7 +445,11 @@ impl Feed {
                     }
                     other => other.map(|event| note_event(&event)),
                 },
-                Self::Services(view) => match view.next().await {
+                Self::Namespace(feed) => match feed.next().await {
+                    Ok(ViewEvent::Change(change)) => return note_skipped(change.skipped),
+                    other => other.map(drop),
+                },
+                Self::Service(view) => match view.next().await {
                     Ok(ViewEvent::Change(change)) => return note_skipped(change.skipped),
                     other => other.map(drop),
                 },

@@ -9,8 +9,9 @@ use parking_lot::Mutex;
 
 use super::errors::{failure, refusal};
 use super::includes::{Includes, TEMPLATE_BYTES_MAX};
+use super::namespace::Listing;
 use super::rewrite::Originals;
-use super::sources::{Kind, Source, Sources};
+use super::sources::{Kind, Source, Sources, services_in};
 use super::{filters, limit, operators, predicates, values};
 use crate::child::CredentialArgs;
 use crate::failure::{Failure, Result};
@@ -19,10 +20,18 @@ const SOURCES_MAX: usize = 10_000;
 /// Most names of missing values in an error.
 const ABSENT_MAX: usize = 5;
 
+/// A registry namespace that is followed as a whole, so that its services need no sources of their own.
+struct Listed {
+    listing: Arc<Listing>,
+    is_used: bool,
+}
+
 #[derive(Clone, Default)]
 struct Requests {
     /// The sources that the templates have requested, with their values once these are read.
     sources: Arc<Mutex<BTreeMap<Source, Option<Value>>>>,
+    /// By the name of the namespace.
+    listed: Arc<Mutex<BTreeMap<String, Listed>>>,
     /// The last names for which the current template received an undefined value.
     absent: Arc<Mutex<Vec<String>>>,
 }
@@ -42,15 +51,40 @@ impl Requests {
 
         let requests = self.clone();
         let default = namespace.to_owned();
-        let registry = move |kind, namespace: Option<&str>, rest: &str| {
-            requests.get(kind, format!("services/{}/{rest}", namespace.unwrap_or(&default)))
-        };
-        let services = registry.clone();
-        environment
-            .add_function("services", move |namespace: Option<&str>| services(Kind::Services, namespace, ""));
-        environment.add_function("service", move |name: &Value, namespace: Option<&str>| {
-            registry(Kind::Service, namespace, &format!("{}/", values::to_text(name)?))
+        environment.add_function("services", move |namespace: Option<&str>| {
+            requests.services(namespace.unwrap_or(&default))
         });
+
+        let requests = self.clone();
+        let default = namespace.to_owned();
+        environment.add_function("service", move |name: &Value, namespace: Option<&str>| {
+            requests.service(namespace.unwrap_or(&default), &values::to_text(name)?)
+        });
+    }
+
+    /// The function `services`.
+    fn services(&self, namespace: &str) -> std::result::Result<Value, Error> {
+        if let Some(names) = self.look_up(namespace, |listing| Some(listing.names())) {
+            return Ok(names);
+        }
+        let (kind, prefix) = services_in(namespace);
+        self.get(kind, prefix)
+    }
+
+    /// The function `service`.
+    fn service(&self, namespace: &str, name: &str) -> std::result::Result<Value, Error> {
+        match self.look_up(namespace, |listing| listing.service(name)) {
+            Some(instances) => Ok(instances),
+            None => self.get(Kind::Service, format!("services/{namespace}/{name}/")),
+        }
+    }
+
+    /// Returns a value from a namespace, if that is followed as a whole.
+    fn look_up(&self, namespace: &str, find: impl FnOnce(&Listing) -> Option<Value>) -> Option<Value> {
+        let mut all = self.listed.lock();
+        let listed = all.get_mut(namespace)?;
+        listed.is_used = true;
+        find(&listed.listing)
     }
 
     /// Returns an undefined value, and remembers `name` for the error message that may follow.
@@ -155,15 +189,25 @@ impl Templates {
     /// ignores the errors of all passes but the last.
     pub async fn render(&self, sources: &mut Sources<'_>) -> Result<Vec<String>> {
         self.requests.sources.lock().clear();
+        self.requests.listed.lock().clear();
         sources.refresh();
 
         loop {
+            for (namespace, listing) in sources.listings().await {
+                self.requests.listed.lock().entry(namespace).or_insert(Listed { listing, is_used: false });
+            }
+
             let texts: Vec<_> = self.templates.iter().map(|(name, text)| self.pass(name, text)).collect();
             let missing = self.requests.missing()?;
             if missing.is_empty() {
                 return texts.into_iter().collect();
             }
 
+            if sources.widen(&missing).await {
+                // The next pass requests those again that it doesn't find in their namespace.
+                self.requests.sources.lock().retain(|_, value| value.is_some());
+                continue;
+            }
             for source in missing {
                 let value = sources.value(&source).await?;
                 self.requests.sources.lock().insert(source, Some(value));
@@ -171,25 +215,39 @@ impl Templates {
         }
     }
 
-    /// Renders one template of the last [`Self::render`] again, with a mask in place of each secret. Returns `None` if it
+    /// Returns one text of the last [`Self::render`] with a mask in place of each secret. Returns `None` if its template
     /// fails with that mask, as when it parses a secret.
-    pub async fn render_masked(&self, index: usize, sources: &mut Sources<'_>) -> Result<Option<String>> {
+    pub async fn render_masked(
+        &self,
+        index: usize,
+        text: &str,
+        sources: &mut Sources<'_>,
+    ) -> Result<Option<String>> {
         let real = self.requests.sources.lock().clone();
         let mut masked = real.clone();
+        let mut has_secrets = false;
         for (source, value) in &mut masked {
-            *value = sources.masked(source).await?.or(value.take());
+            if let Some(hidden) = sources.masked(source).await? {
+                *value = Some(hidden);
+                has_secrets = true;
+            }
+        }
+        if !has_secrets {
+            return Ok(Some(text.to_owned()));
         }
 
         *self.requests.sources.lock() = masked;
-        let (name, text) = &self.templates[index];
-        let rendered = self.pass(name, text);
+        let (name, template) = &self.templates[index];
+        let rendered = self.pass(name, template);
         *self.requests.sources.lock() = real;
         Ok(rendered.ok())
     }
 
     /// Returns whether the last call of [`Self::render`] has used a source.
     pub fn uses(&self, source: &Source) -> bool {
-        self.requests.sources.lock().contains_key(source)
+        let is_listed =
+            |(namespace, listed): (&String, &Listed)| listed.is_used && services_in(namespace) == *source;
+        self.requests.sources.lock().contains_key(source) || self.requests.listed.lock().iter().any(is_listed)
     }
 
     /// Renders one template with the sources that were read so far.
