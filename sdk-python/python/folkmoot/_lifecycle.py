@@ -430,6 +430,7 @@ class Lifecycle(Generic[T]):
         :param error: the exception that has ended the server, so that the end counts as a crash.
         """
         stopped_at = await self._resign()
+        await self._stop_logging_releases()
         registration, self._registration = self._registration, None
         handover, self._handover = self._handover, None
         self._is_started = False
@@ -549,12 +550,15 @@ class Lifecycle(Generic[T]):
                 await task.join(self._stopped_at + RESIGN_WAIT - time.monotonic())
         return self._stopped_at
 
-    async def _disconnect(self) -> None:
-        if self._releases is not None:
-            (watch, task), self._releases = self._releases, None
+    async def _stop_logging_releases(self) -> None:
+        # The watch keeps the reader's report alive, and so would a cancelled wait for it.
+        releases, self._releases = self._releases, None
+        if releases is not None:
+            watch, task = releases
             watch.stop()
-            task.cancel()
             await task.join(RESIGN_WAIT)
+
+    async def _disconnect(self) -> None:
         if self._reader is not None:
             self._reader.stop()
             self._reader = None

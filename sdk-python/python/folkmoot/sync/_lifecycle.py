@@ -420,6 +420,7 @@ class Lifecycle(Generic[T]):
         :param error: the exception that has ended the server, so that the end counts as a crash.
         """
         stopped_at = self._resign()
+        self._stop_logging_releases()
         registration, self._registration = self._registration, None
         handover, self._handover = self._handover, None
         self._is_started = False
@@ -539,12 +540,15 @@ class Lifecycle(Generic[T]):
                 task.join(self._stopped_at + RESIGN_WAIT - time.monotonic())
         return self._stopped_at
 
-    def _disconnect(self) -> None:
-        if self._releases is not None:
-            (watch, task), self._releases = self._releases, None
+    def _stop_logging_releases(self) -> None:
+        # The watch keeps the reader's report alive, and so would a cancelled wait for it.
+        releases, self._releases = self._releases, None
+        if releases is not None:
+            watch, task = releases
             watch.stop()
-            task.cancel()
             task.join(RESIGN_WAIT)
+
+    def _disconnect(self) -> None:
         if self._reader is not None:
             self._reader.stop()
             self._reader = None
