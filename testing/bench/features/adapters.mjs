@@ -2,9 +2,9 @@
 
 import { createRequire } from 'node:module'
 
-const require = createRequire(new URL('../../../sdk-node/package.json', import.meta.url))
-const { Client } = require('folkmoot')
-const { serviceFetch } = require('folkmoot/fetch')
+const fromSdk = createRequire(new URL('../../../sdk-node/package.json', import.meta.url))
+const { Client } = fromSdk('folkmoot')
+const { serviceFetch } = fromSdk('folkmoot/fetch')
 
 const [endpoint, calls, ...origins] = process.argv.slice(2)
 const client = await Client.connect(endpoint)

@@ -4,9 +4,9 @@ import dns from 'node:dns'
 import { createRequire } from 'node:module'
 import { createInterface } from 'node:readline'
 
-const require = createRequire(new URL('../../../../sdk-node/package.json', import.meta.url))
-const axios = require('axios')
-const { serviceFetch } = require('folkmoot/fetch')
+const fromSdk = createRequire(new URL('../../../../sdk-node/package.json', import.meta.url))
+const axios = fromSdk('axios')
+const { serviceFetch } = fromSdk('folkmoot/fetch')
 
 // Requests for other hosts must stay on this machine.
 /** @type {(host: string, options: object, done: () => void) => void} */
@@ -41,7 +41,7 @@ function body(call) {
   const chunks = [...call.chunks]
   return new ReadableStream({
     pull(controller) {
-      if (chunks.length > 0) controller.enqueue(Buffer.from(chunks.shift()))
+      if (chunks.length > 0) controller.enqueue(Buffer.from(chunks.shift() ?? ''))
       else if (call.break_upload) controller.error(new Error('upload broke'))
       else controller.close()
     },
