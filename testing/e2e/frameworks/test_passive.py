@@ -8,6 +8,7 @@ import pytest
 
 from harness import until
 
+CONFIG_EXEC = ["config", "exec", "shop", "--prefix=SHOP_", "--min-uptime=50ms"]
 SLEEPER = ["--", "sh", "-c", "echo started; exec sleep 600"]
 
 
@@ -50,7 +51,7 @@ def test_c_24_a_passive_client_writes_nothing_and_fails_no_release(site, store, 
             assert await client.registry().resolve("shop") == ()
         assert revision(site) == before
 
-        await asyncio.to_thread(start, site, "server", "config", "exec", "shop", "--min-uptime=50ms")
+        await asyncio.to_thread(start, site, "server", *CONFIG_EXEC)
         await asyncio.to_thread(site.run, "config", "set", "shop", "size", "2", "--wait")
         await asyncio.to_thread(until, lambda: rejected)
         assert reader.current == {"size": 1}
@@ -71,9 +72,10 @@ def test_c_24_passive_wrappers_run_their_command_and_write_nothing(site, store):
     before = revision(site)
     wrappers = [
         start(site, "register", "registry", "register", "shop", "h:1", "--drain=1h", FOLKMOOT_PASSIVE="1"),
-        start(site, "exec", "config", "exec", "shop", FOLKMOOT_PASSIVE="1"),
+        start(site, "exec", *CONFIG_EXEC, FOLKMOOT_PASSIVE="1"),
     ]
     for wrapper in wrappers:
+        assert wrapper.poll() is None
         wrapper.terminate()
         wrapper.wait(60)
     assert revision(site) == before

@@ -279,8 +279,10 @@ impl Registration {
         let (health, wanted) = watch::channel(health);
         let (stop, mut stopped) = mpsc::channel(1);
         let (events, receiver) = mpsc::channel(1);
+        // The caller may drop its client, which would count as a close.
+        let client = client.clone();
         connections.handle.spawn(async move {
-            let _open_until_the_end = (wanted, events);
+            let _open_until_the_end = (client, wanted, events);
             tokio::select! {
                 _ = stopped.recv() => {}
                 _ = closing.wait_for(|is_closed| *is_closed) => {}
