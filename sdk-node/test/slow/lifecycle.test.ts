@@ -266,7 +266,7 @@ test('a wildcard address is never registered, and options override the address',
   assert.deepEqual([instance?.addr, instance?.tags, instance?.ttl], ['outside:443', ['canary'], 30])
 })
 
-test('C-25: variables take precedence over options, and a bad one is named', LIMIT, async (t) => {
+test('variables take precedence over options, and a bad one is named', LIMIT, async (t) => {
   setVariables(t, {
     FOLKMOOT_ADVERTISE_HOST: 'published',
     FOLKMOOT_ADVERTISE_PORT: '8443',
@@ -282,7 +282,7 @@ test('C-25: variables take precedence over options, and a bad one is named', LIM
   assert.throws(() => lifecycleOf('deployed'), /FOLKMOOT_DRAIN_SECONDS/)
 })
 
-test('C-25: a passive service follows its configuration, and does nothing else', LIMIT, async (t) => {
+test('a passive service follows its configuration, and does nothing else', LIMIT, async (t) => {
   await using owner = lifecycleOf('owner')
   owner.lead('owner/leader', ({ lostSignal }) => once(lostSignal, 'abort'))
   await owner.start(ADDRESS)
