@@ -15,4 +15,5 @@ async def greet() -> str:
     return f"hello from {lifecycle.client.instance_id}, in Python"
 
 
-uvicorn.run(app, port=0, log_level="warning")
+# A request fails if the backend closes its idle connection just then, so leave that to the gateway, which waits 4 s.
+uvicorn.run(app, port=0, log_level="warning", timeout_keep_alive=75)
