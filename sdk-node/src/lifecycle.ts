@@ -173,14 +173,12 @@ export class Lifecycle<T = unknown> implements AsyncDisposable {
 
   /** The service's client. It stays open until the last request has finished. */
   get client(): Client {
-    this.#unstarted.noteUse()
     this.#client ??= Client.create({ environment: this.#options.environment })
     return this.#client
   }
 
   /** The current configuration. Reading it sends no request. Throws if none has been loaded. */
   get config(): T {
-    this.#unstarted.noteUse()
     const source = this.#testConfig ?? this.#reader
     if (source) return source.current
     const advice = this.#options.config

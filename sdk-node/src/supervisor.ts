@@ -2,6 +2,7 @@
 
 import cluster from 'node:cluster'
 import { readFileSync } from 'node:fs'
+import { basename } from 'node:path'
 import { isatty } from 'node:tty'
 import { warn } from './log.js'
 import { endsWithin } from './waits.js'
@@ -84,11 +85,18 @@ export function warnOfEarlyKill(service: string, drainMs: number, graceMs: numbe
   }
 }
 
-/** Whether the parent is the shell of a package script. Debian's `sh` stays, and dies of SIGTERM without passing it on. */
+/**
+ * Whether the parent is the shell of a package script, and waits for this process. Debian's `sh` stays, and dies of
+ * SIGTERM without passing it on.
+ */
 function isChildOfScriptShell(): boolean {
   const script = process.env['npm_lifecycle_script']
-  // A script that starts something in the background means it to outlive the shell.
-  if (!script || /(?<![&>])&(?![&>])/.test(script)) return false
+  // What a script starts in the background is meant to outlive the shell. For `sh`, that includes `&>`.
+  if (!script || /(?<![&>])&(?!&)/.test(script)) return false
+  // A file that the shell reads, as in `. ./start.sh`, may have done so too.
+  const programs = [process.argv0, process.argv[1] ?? process.argv0].map((path) => basename(path))
+  if (!script.split(/[\s;&|()'"]+/).some((word) => programs.includes(basename(word)))) return false
+
   const [, flag, command] = readIfPossible(`/proc/${process.ppid}/cmdline`)?.split('\0') ?? []
   return flag === '-c' && command?.startsWith(script) === true
 }

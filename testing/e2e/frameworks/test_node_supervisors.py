@@ -22,6 +22,7 @@ pytestmark = pytest.mark.nightly
 PACKAGES = ["pm2@7.1.5", "nodemon@3.1.15"]
 SERVICE = "supervised.test.mjs"
 PICK_INTERVAL_SECONDS = 0.01
+UNSTARTED_CHECK_SECONDS = 10
 PATIENT = "--kill-timeout=30000"
 
 
@@ -308,6 +309,27 @@ def test_npm_start_stops_the_service(service: Service, script: str) -> None:
     assert bool(service.pids_with("npm exits")) != script.startswith("exec")
 
 
+@pytest.mark.parametrize(
+    "script",
+    [f"node {SERVICE} & sh wait.sh", f"node {SERVICE} &> /dev/null; sh wait.sh", ". ./start.sh"],
+    ids=["background", "redirection", "sourced"],
+)
+def test_a_service_in_the_background_outlives_its_script(service: Service, script: str) -> None:
+    folder = service.site.folder
+    (folder / "package.json").write_text(json.dumps({"scripts": {"start": script}}))
+    (folder / "start.sh").write_text(f"node {SERVICE} &\nsh wait.sh\n")
+    (folder / "wait.sh").write_text("until grep -q registered steps; do sleep 0.1; done\n")
+    npm = service.spawn("npm", "start")
+    workers = service.wait_for_workers(1)
+    [pid] = workers
+    assert npm.wait(HANG_SECONDS) == 0
+
+    ticks = service.steps().count((pid, "tick"))
+    until(lambda: service.steps().count((pid, "tick")) > ticks + 1)
+
+    service.stop(workers, lambda: os.kill(pid, signal.SIGTERM))
+
+
 def test_a_ctrl_c_that_arrives_twice_counts_once(service: Service) -> None:
     service.spawn("node", SERVICE)
     workers = service.wait_for_workers(1)
@@ -320,11 +342,14 @@ def test_a_ctrl_c_that_arrives_twice_counts_once(service: Service) -> None:
     service.wait_for_clean_exit(workers)
 
 
-def test_a_service_that_is_never_served_fails_with_the_reason(service: Service) -> None:
+def test_a_service_that_is_not_served_yet_says_so_and_keeps_answering(service: Service) -> None:
     service.site.env["FRAMEWORK"] = "unserved"
     process = service.spawn("node", SERVICE)
+    address = f"127.0.0.1:{service.site.env['PORT']}"
+    until(lambda: get(address))
 
-    until(lambda: get(f"127.0.0.1:{service.site.env['PORT']}"))
+    until(lambda: service.pids_with("lifecycle has not been started"))
 
-    assert process.wait(HANG_SECONDS) == 1
-    assert "call lifecycle.serve(server)" in service.log.read_text()
+    with pytest.raises(subprocess.TimeoutExpired):
+        process.wait(UNSTARTED_CHECK_SECONDS + 1)
+    assert get(address)
