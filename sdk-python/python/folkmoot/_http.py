@@ -2,23 +2,24 @@
 
 from __future__ import annotations
 
+import asyncio
 import inspect
 import os
-from collections.abc import AsyncIterable, AsyncIterator, Generator, Iterable, Iterator, Mapping
+from collections.abc import AsyncIterable, AsyncIterator, Callable, Generator, Iterable, Iterator, Mapping
+from concurrent import futures
 from contextlib import contextmanager
+from functools import partial
+from threading import Thread
 from time import monotonic
-from typing import Any, Literal, TypeVar
+from typing import Any, Literal
 
 from . import _encode as enc
 from . import _native as native
 from . import sync
 from ._balancer import Balancer
-from ._errors import FolkmootError
 from ._lifecycle import Lifecycle
 from ._registry import Registry
 from ._requests import policy
-
-R = TypeVar("R", Registry, sync.Registry)
 
 AnyRegistry = Registry | sync.Registry
 AnyLifecycle = Lifecycle[Any] | sync.Lifecycle[Any]
@@ -27,12 +28,49 @@ Failure = Literal["unsent", "broken", "timeout", "caller"]
 CONNECT_TIMEOUT = native.http_connect_timeout()
 """Seconds for which an attempt waits for its connection, at most."""
 
+_WAIT_FACTOR = 1.1
+"""Stretches a request's wait for the instances. httpx's default timeout equals the wait for the store,
+and would otherwise end just before the cache is read."""
 
-def _converted(registry: AnyRegistry, kind: type[R]) -> R:
-    """Return the registry for asyncio or for threads. The two classes have the same attributes."""
-    twin = object.__new__(kind)
+
+class OpeningTimeoutError(Exception):
+    """A request's timeout has passed before the instances were first read."""
+
+    def __init__(self, timeout: float | None) -> None:
+        super().__init__(f"store has not listed the instances yet timeout={timeout}s")
+
+
+def _blocking(registry: AnyRegistry) -> sync.Registry:
+    """Return the registry for threads. The two classes have the same attributes."""
+    twin = object.__new__(sync.Registry)
     vars(twin).update(vars(registry))
     return twin
+
+
+class _Opening:
+    """The first read of the instances. It outlasts a request that gives up, or none might reach the cache."""
+
+    def __init__(self, owner: object, read: Callable[[], Balancer]) -> None:
+        self.owner = owner
+        self.balancer: Balancer | None = None
+        self.has_failed = False
+        self.future: futures.Future[Balancer] = futures.Future()
+        # A running future can't be cancelled by one of its waiters.
+        self.future.set_running_or_notify_cancel()
+        try:
+            Thread(target=self._run, args=(read,), name="folkmoot-instances", daemon=True).start()
+        except RuntimeError:
+            # From Python 3.12, an exit handler can't start a thread.
+            self._run(read)
+
+    def _run(self, read: Callable[[], Balancer]) -> None:
+        try:
+            self.balancer = read()
+        except BaseException as error:  # noqa: BLE001
+            self.has_failed = True
+            self.future.set_exception(error)
+        else:
+            self.future.set_result(self.balancer)
 
 
 class Service:
@@ -67,24 +105,30 @@ class Service:
         self._hash_header = enc.optional_text(hash_header, "hash_header")
         self._options = options
         self._own_client: sync.Client | None = None
-        self._opened: tuple[object, Balancer] | None = None
-        """The balancer, with the result of ``_owner`` for which it was opened."""
+        self._opened: _Opening | None = None
 
-    def balancer(self) -> Balancer:
-        """Return the balancer. Threads that open one at the same time don't wait for each other."""
-        owner = self._owner()
-        if (balancer := self._current(owner)) is None:
-            registry = _converted(self._source(), sync.Registry)
-            balancer = self._keep(owner, registry.balancer(self.name, **self._options))
-        return balancer
+    def balancer(self, timeout: float | None) -> Balancer:
+        """Return the balancer. If it isn't open yet, wait for about ``timeout`` seconds at most."""
+        opening = self._opening()
+        if opening.balancer is not None:
+            return opening.balancer
+        if not futures.wait([opening.future], timeout and timeout * _WAIT_FACTOR).done:
+            raise OpeningTimeoutError(timeout)
+        return opening.future.result()
 
-    async def async_balancer(self) -> Balancer:
+    async def async_balancer(self, timeout: float | None) -> Balancer:
         """Like ``balancer``, for asyncio."""
-        owner = self._owner()
-        if (balancer := self._current(owner)) is None:
-            registry = _converted(self._source(), Registry)
-            balancer = self._keep(owner, await registry.balancer(self.name, **self._options))
-        return balancer
+        opening = self._opening()
+        if opening.balancer is not None:
+            return opening.balancer
+        opened = asyncio.wrap_future(opening.future)
+        try:
+            await asyncio.wait([opened], timeout=timeout and timeout * _WAIT_FACTOR)
+            if not opened.done():
+                raise OpeningTimeoutError(timeout)
+            return opened.result()
+        finally:
+            opened.cancel()
 
     def exchange(self, balancer: Balancer, method: str, headers: Mapping[str, Any]) -> Exchange:
         """Pick the first instance for a request."""
@@ -94,7 +138,7 @@ class Service:
         call = balancer._native.http_call(method, has_idempotency_key, key, self._attempts)
         return Exchange(self.name, call)
 
-    def describe(self, error: FolkmootError) -> str:
+    def describe(self, error: Exception) -> str:
         """Return the message for a request that has found no instance."""
         return f'call failed service="{self.name}": {error}'
 
@@ -106,18 +150,16 @@ class Service:
         if client is not None:
             client.close()
 
-    def _owner(self) -> object:
+    def _opening(self) -> _Opening:
         # A balancer doesn't survive a fork, and a lifecycle that starts again has a new client.
-        return os.getpid(), None if self._lifecycle is None else self._lifecycle.client
-
-    def _current(self, owner: object) -> Balancer | None:
-        opened = self._opened
-        return opened[1] if opened is not None and opened[0] == owner else None
-
-    def _keep(self, owner: object, balancer: Balancer) -> Balancer:
-        balancer = self._current(owner) or balancer
-        self._opened = (owner, balancer)
-        return balancer
+        owner = os.getpid(), None if self._lifecycle is None else self._lifecycle.client
+        opening = self._opened
+        if opening is None or opening.has_failed or opening.owner != owner:
+            # Threads that get here together each read once. A lock could be held across a fork.
+            read = partial(_blocking(self._source()).balancer, self.name, **self._options)
+            opening = _Opening(owner, read)
+            self._opened = opening
+        return opening
 
     def _source(self) -> AnyRegistry:
         if self._lifecycle is not None:

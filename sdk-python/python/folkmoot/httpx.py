@@ -20,7 +20,7 @@ from typing import Any, Generic, TypeVar
 import httpx
 
 from ._errors import FolkmootError
-from ._http import CONNECT_TIMEOUT, AnyLifecycle, AnyRegistry, Exchange, Failure, Service
+from ._http import CONNECT_TIMEOUT, AnyLifecycle, AnyRegistry, Exchange, Failure, OpeningTimeoutError, Service
 
 __all__ = ["AsyncTransport", "Transport"]
 
@@ -33,14 +33,43 @@ _ADDRESSES_MAX = 1024
 
 @lru_cache(_ADDRESSES_MAX)
 def _checked_host(host: str) -> str:
-    return httpx.URL(scheme="http", host=host)._uri_reference.host
+    return httpx.URL(scheme="http", host=host).raw_host.decode()
 
 
-def _moved(url: httpx.URL, host: str, port: int) -> httpx.URL:
-    """Return ``url.copy_with(host=host, port=port)``, without parsing the whole URL again."""
+def _copied(url: httpx.URL, host: str, port: int) -> httpx.URL:
+    return url.copy_with(host=host, port=port)
+
+
+def _patched(url: httpx.URL, host: str, port: int) -> httpx.URL:
+    """Like ``_copied``, without parsing the whole URL again. It uses a private attribute of httpx."""
     moved = httpx.URL(url)
     moved._uri_reference = url._uri_reference._replace(host=_checked_host(host), port=port)
     return moved
+
+
+def _can_patch() -> bool:
+    """Return whether ``_patched`` works with this version of httpx."""
+
+    def parts(url: httpx.URL) -> object:
+        return str(url), url.raw_scheme, url.raw_host, url.port, url.raw_path
+
+    text = "https://service/a%20b?c=d"
+    url = httpx.URL(text)
+    try:
+        return all(
+            parts(_patched(url, host, 8080)) == parts(_copied(url, host, 8080)) and url == text
+            for host in ("127.0.0.1", "::1")
+        )
+    except (AttributeError, TypeError, ValueError):
+        return False
+
+
+_moved = _patched if _can_patch() else _copied
+
+
+def _connect_timeout(request: httpx.Request) -> float | None:
+    timeout: float | None = request.extensions.get("timeout", {}).get("connect")
+    return timeout
 
 
 def _failure(error: BaseException) -> Failure:
@@ -192,7 +221,10 @@ class Transport(_Transport[httpx.BaseTransport], httpx.BaseTransport):
         """Send a request. Without a usable instance, raise ``httpx.ConnectError``."""
         self._check_host(request)
         try:
-            exchange = self._service.exchange(self._service.balancer(), request.method, request.headers)
+            balancer = self._service.balancer(_connect_timeout(request))
+            exchange = self._service.exchange(balancer, request.method, request.headers)
+        except OpeningTimeoutError as error:
+            raise httpx.ConnectTimeout(self._service.describe(error)) from None
         except FolkmootError as error:
             raise httpx.ConnectError(self._service.describe(error)) from error
 
@@ -224,8 +256,10 @@ class AsyncTransport(_Transport[httpx.AsyncBaseTransport], httpx.AsyncBaseTransp
         """Send a request. Without a usable instance, raise ``httpx.ConnectError``."""
         self._check_host(request)
         try:
-            balancer = await self._service.async_balancer()
+            balancer = await self._service.async_balancer(_connect_timeout(request))
             exchange = self._service.exchange(balancer, request.method, request.headers)
+        except OpeningTimeoutError as error:
+            raise httpx.ConnectTimeout(self._service.describe(error)) from None
         except FolkmootError as error:
             raise httpx.ConnectError(self._service.describe(error)) from error
 

@@ -15,7 +15,6 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Generator, Iterable, Iterator
 from contextvars import ContextVar
-from copy import copy as shallow_copy
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, TypeVar
@@ -28,7 +27,7 @@ from urllib3.connection import HTTPConnection, HTTPSConnection
 from urllib3.exceptions import DecodeError, HTTPError, ReadTimeoutError
 
 from ._errors import FolkmootError
-from ._http import CONNECT_TIMEOUT, AnyLifecycle, AnyRegistry, Exchange, Failure, Service
+from ._http import CONNECT_TIMEOUT, AnyLifecycle, AnyRegistry, Exchange, Failure, OpeningTimeoutError, Service
 
 __all__ = ["Adapter"]
 
@@ -145,6 +144,15 @@ def _failure(attempt: _Attempt, error: BaseException) -> Failure:
     return "broken" if isinstance(error, requests.ConnectionError) else "caller"
 
 
+def _connect_timeout(timeout: Any) -> float | None:
+    """Return the seconds for connecting from any form of ``timeout``. requests rejects an invalid one."""
+    if isinstance(timeout, urllib3.Timeout):
+        timeout = timeout.connect_timeout
+    elif isinstance(timeout, tuple):
+        timeout = next(iter(timeout), None)
+    return timeout if isinstance(timeout, int | float) else None
+
+
 def _chunks(body: Any) -> Iterator[bytes]:
     if hasattr(body, "read"):
         while block := body.read(_FILE_BLOCK_BYTES):
@@ -207,7 +215,10 @@ class Adapter(HTTPAdapter):
             return super().send(request, stream, timeout, verify, cert, proxies)
 
         try:
-            exchange = self._service.exchange(self._service.balancer(), request.method or "", request.headers)
+            balancer = self._service.balancer(_connect_timeout(timeout))
+            exchange = self._service.exchange(balancer, request.method or "", request.headers)
+        except OpeningTimeoutError as error:
+            raise requests.ConnectTimeout(self._service.describe(error), request=request) from None
         except FolkmootError as error:
             raise requests.ConnectionError(self._service.describe(error), request=request) from error
 
@@ -250,7 +261,8 @@ class Adapter(HTTPAdapter):
         self, exchange: Exchange, request: requests.PreparedRequest
     ) -> requests.PreparedRequest:
         # `request.copy()` would also copy the cookie jar, which is slow.
-        copy: Any = shallow_copy(request)
+        copy: Any = object.__new__(type(request))
+        copy.__dict__.update(vars(request))
         copy.headers = request.headers.copy()
         copy.headers.setdefault("Host", self._service.host)
         # After a redirect, the session adds the password of a proxy that this request doesn't use.

@@ -3,8 +3,11 @@
 import asyncio
 import io
 import os
+import shutil
+import socket
 import subprocess
 import sys
+from contextlib import closing, suppress
 
 import folkmoot
 import folkmoot.httpx
@@ -15,7 +18,7 @@ import pytest
 import requests
 from calls import World
 
-from harness import HOST, Site
+from harness import HOST, Site, until
 
 
 @pytest.fixture(scope="module")
@@ -104,6 +107,46 @@ def test_a_header_is_the_key_of_a_ring_hash(world, make):
     users = [{one.headers["X-User"] for one in backend.received} for backend in backends]
     assert sum(map(len, users)) == 20
     assert max(map(len, users)) < 20
+
+
+@each_client
+def test_a_request_waits_for_a_hanging_store_only_until_its_own_timeout(world, make):
+    with (
+        socket.create_server((HOST, 0)) as silent,
+        closing(folkmoot.sync.Client(f"{HOST}:{silent.getsockname()[1]}")) as client,
+        make("waiting", registry=client.registry()) as http,
+        pytest.raises((httpx.ConnectTimeout, requests.ConnectTimeout), match='"waiting": store has not listed'),
+    ):
+        http.get("http://waiting/", timeout=0.05)
+
+
+def test_requests_that_give_up_early_still_reach_the_cache(world, tmp_path):
+    member = world.site.member().start()
+    with (
+        folkmoot.sync.Client(member.endpoint) as client,
+        client.registry().register("cached", host=HOST, port=world.backend().port, id="one", drain=0),
+        with_httpx("cached", registry=client.registry(), cache_dir=tmp_path) as http,
+    ):
+        http.get("http://cached/")
+        copy = shutil.copytree(tmp_path, world.site.folder / "cache")
+    member.kill()
+
+    with closing(folkmoot.sync.Client(member.endpoint, request_timeout=1)) as client:
+        transport = folkmoot.httpx.AsyncTransport("cached", registry=client.registry(), cache_dir=copy)
+
+        async def call():
+            # Connections must not outlive their event loop.
+            http = httpx.AsyncClient(transport=transport, trust_env=False, headers={"Connection": "close"})
+            with suppress(asyncio.TimeoutError):
+                return await asyncio.wait_for(http.get("http://cached/"), 0.3)
+
+        assert until(lambda: asyncio.run(call())).text == "ok"
+
+
+def test_httpx_without_its_private_attribute_only_loses_a_shortcut(monkeypatch):
+    assert folkmoot.httpx._can_patch()
+    monkeypatch.delattr(type(httpx.URL()._uri_reference), "_replace")
+    assert not folkmoot.httpx._can_patch()
 
 
 def test_a_file_that_was_not_read_yet_goes_to_another_instance(world):
