@@ -57,17 +57,35 @@ export interface Observer {
 }
 
 const SUPERSEDED = 'attempt was given up before it connected'
+const OLDER_GLOBAL = Symbol.for('undici.globalDispatcher.1')
+const NEWER_GLOBAL = Symbol.for('undici.globalDispatcher.2')
 
 function isOlder(handler: Handler): handler is OlderHandler {
   return 'onConnect' in handler
 }
 
+/** This `fetch` differs from all known versions of undici. */
+export class UnsupportedError extends Error {}
+
+function unsupported(what: string): Error {
+  const versions = `node=${process.versions.node} undici=${process.versions.undici}`
+  return new UnsupportedError(
+    `serviceFetch does not support this fetch, upgrade folkmoot: ${what} ${versions}`,
+  )
+}
+
+/** Throws unless `fetch` has passed a request and a handler of a known form. */
+export function checkDispatch(request: DispatchOptions, handler: Handler): void {
+  if (!isOlder(handler) && !('onRequestStart' in handler)) throw unsupported('its handler is unknown')
+  if (Symbol.iterator in request.headers) throw unsupported('its headers are not a record')
+}
+
 /** Returns the dispatcher that `fetch` would use for this handler. All copies of undici share these symbols. */
 export function globalDispatcher(handler: Handler): Dispatcher {
-  const older = Reflect.get(globalThis, Symbol.for('undici.globalDispatcher.1'))
-  return isOlder(handler)
-    ? older
-    : (Reflect.get(globalThis, Symbol.for('undici.globalDispatcher.2')) ?? older)
+  const older = Reflect.get(globalThis, OLDER_GLOBAL)
+  const found = isOlder(handler) ? older : (Reflect.get(globalThis, NEWER_GLOBAL) ?? older)
+  if (typeof found?.dispatch !== 'function') throw unsupported('its global dispatcher is missing')
+  return found
 }
 
 const direct = new WeakMap<Dispatcher, Dispatcher>()
@@ -78,6 +96,9 @@ export function directDispatcher(handler: Handler): Dispatcher {
   let found = direct.get(global)
   if (found === undefined) {
     const key = Object.getOwnPropertySymbols(global).find((one) => one.description === 'no proxy agent')
+    if (key === undefined && global.constructor?.name === 'EnvHttpProxyAgent') {
+      throw unsupported('its proxy cannot be bypassed without the option dispatcher')
+    }
     found = key === undefined ? global : (Reflect.get(global, key) as Dispatcher)
     direct.set(global, found)
   }

@@ -4,7 +4,6 @@ import { HttpCall, type HttpTarget } from '../native.cjs'
 import {
   type Dispatcher,
   type DispatchOptions,
-  directDispatcher,
   type Handler,
   header,
   type Observer,
@@ -99,7 +98,7 @@ export class Exchange {
     readonly service: string,
     private readonly request: DispatchOptions,
     readonly handler: Handler,
-    private readonly base: Dispatcher | undefined,
+    private readonly base: Dispatcher,
     readonly signal: AbortSignal | undefined,
   ) {}
 
@@ -147,8 +146,7 @@ export class Exchange {
 
     const attempt = new Attempt(this, call)
     try {
-      const base = this.base ?? directDispatcher(this.handler)
-      base.dispatch(request, observed(this.handler, attempt))
+      this.base.dispatch(request, observed(this.handler, attempt))
       attempt.limitConnecting()
     } catch (thrown) {
       attempt.giveUp(thrown as Error)

@@ -16,11 +16,14 @@ import { kind } from './call.js'
 import * as check from './check.js'
 import { Client } from './client.js'
 import {
+  checkDispatch,
   type Dispatcher,
   type DispatchOptions,
+  directDispatcher,
   globalDispatcher,
   type Handler,
   header,
+  UnsupportedError,
 } from './dispatcher.js'
 import { CallError, Exchange, type ServedBy } from './exchange.js'
 import { type Balancer, checkedPolicy, Registry } from './registry.js'
@@ -70,8 +73,9 @@ export function serviceFetch(
       if (route.exchange) servers.set(response, route.exchange.servedBy)
       return response
     } catch (thrown) {
-      if (!(thrown instanceof TypeError && thrown.cause instanceof CallError)) throw thrown
-      throw new TypeError(`fetch failed: ${thrown.cause.message}`, { cause: thrown.cause })
+      const cause = thrown instanceof TypeError ? thrown.cause : undefined
+      if (!(cause instanceof CallError || cause instanceof UnsupportedError)) throw thrown
+      throw new TypeError(`fetch failed: ${cause.message}`, { cause })
     }
   }
 }
@@ -152,7 +156,8 @@ class Route implements Dispatcher {
     const service = this.services.at(`${request.origin}`)
     if (service === undefined) return (this.own ?? globalDispatcher(handler)).dispatch(request, handler)
 
-    const base = this.own ?? this.services.dispatcher
+    checkDispatch(request, handler)
+    const base = this.own ?? this.services.dispatcher ?? directDispatcher(handler)
     const exchange = new Exchange(service.name, request, handler, base, this.signal)
     this.exchange = exchange
     const { attempts, hashHeader } = this.services
