@@ -11,6 +11,7 @@ import signal
 import socket
 import subprocess
 import sys
+import threading
 from dataclasses import dataclass
 from typing import Any
 
@@ -18,6 +19,7 @@ import pytest
 
 import folkmoot
 from folkmoot import Client, InvalidArgument, Lifecycle, sync
+from folkmoot.sync._wsgi import run_in_threaded_server
 
 from .conftest import PATIENCE, eventually_sync, run_script
 from .testd import BINARY, Store
@@ -323,6 +325,42 @@ def test_a_management_command_gets_the_configuration_and_registers_nothing(sync_
 
 
 @pytest.mark.tier2
+def test_an_unsupported_server_reports_only_a_lifecycle_that_nothing_starts(
+    sync_client: sync.Client, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    checks: list[threading.Timer] = []
+
+    def record(timer: threading.Timer) -> None:
+        checks.append(timer)
+
+    with monkeypatch.context() as patch:
+        patch.setattr("folkmoot._servers.server_without_hooks", lambda: "uWSGI")
+        patch.setattr(threading.Timer, "start", record)
+        started = sync.Lifecycle[None]("started", client=sync_client)
+        sync.Lifecycle[None]("forgotten")
+        Lifecycle[None]("async")
+
+    started.start(ADDRESS)
+    for check in checks:
+        check.function()
+    started.close()
+    errors = [line.getMessage() for line in caplog.records if line.levelno == logging.ERROR]
+    assert [error.rpartition("=")[2] for error in errors] == ["forgotten", "async"]
+
+
+def test_a_program_may_start_a_lifecycle_that_its_server_has_started(
+    sync_client: sync.Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("folkmoot.sync._wsgi.threaded_server_addresses", lambda: [ADDRESS])
+    lifecycle = sync.Lifecycle[None]("web", client=sync_client)
+    run_in_threaded_server(lifecycle, is_certain=False)
+    eventually_sync("the start", lambda: lifecycle._is_started)
+
+    lifecycle.start(ADDRESS)
+    assert len(sync_client.registry().resolve("web")) == 1
+    lifecycle.close()
+
+
 def test_a_leader_starts_again_however_it_ends(sync_client: sync.Client) -> None:
     lifecycle = sync.Lifecycle[None]("web", client=sync_client)
     endings: list[Any] = [lambda: None, lambda: 1 / 0, sys.exit]

@@ -5,6 +5,7 @@ from __future__ import annotations
 import inspect
 import json
 import logging
+import mmap
 import os
 import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -109,8 +110,8 @@ class Lifecycle(Generic[T]):
     """Starts and stops a service's configuration, registration, leaders and jobs in the right order.
 
     Create it at import: it connects only when it is used. Each worker then calls ``load``, ``start``,
-    ``drain`` and ``close``: through ``lifespan`` with ASGI, and by itself with WSGI servers and Celery. With
-    ``autostart=False`` or without a server, call them yourself.
+    ``drain`` and ``close``: through ``lifespan`` with ASGI, and by itself with gunicorn, Waitress and the
+    development servers. With another server, or with ``autostart=False``, call them yourself.
 
     ``FOLKMOOT_ADVERTISE_HOST``, ``FOLKMOOT_ADVERTISE_PORT`` and ``FOLKMOOT_DRAIN_SECONDS`` override ``host``,
     ``port`` and ``drain``. With ``FOLKMOOT_PASSIVE=1``, only the configuration is loaded.
@@ -147,9 +148,9 @@ class Lifecycle(Generic[T]):
         :param port: port to register, likewise.
         :param drain: seconds for which the server keeps serving after it is marked as draining.
         :param grace: seconds that a running job or a leader's work has to end at a stop.
-        :param register: whether the service has callers. If not, as in a Celery worker, it needs no port, and
-            a WSGI server that imports it doesn't start it.
-        :param autostart: whether the server that imports the lifecycle must start it, or else fail.
+        :param register: whether the service has callers. If not, it needs no port, and a Celery worker that
+            imports it starts it, but a WSGI server doesn't.
+        :param autostart: whether the server that imports the lifecycle starts it, or logs that it can't.
         :param registration: further arguments of ``Registry.register``, such as ``health`` and ``tags``.
         """
         # Rejects a misspelt option now, and not when the server is already listening.
@@ -186,6 +187,10 @@ class Lifecycle(Generic[T]):
         self._server = Server()
         self._releases: tuple[ConfigWatch[T], Task] | None = None
         self._is_started = False
+        self._starters: dict[int, str] = {}
+        """By process id, whether the program or its server was the first to start the lifecycle."""
+        self._start_flag: mmap.mmap | None = None
+        """Set at the start, for ``expect_start``."""
         self._stopped_at: float | None = None
 
         self._leaders: dict[str, Callable[[Leadership], Awaitable[object]]] = {}
@@ -409,10 +414,13 @@ class Lifecycle(Generic[T]):
     async def start(self, *addresses: object) -> None:
         """Register the instance, and start the leaders and jobs. Call it once the server listens.
 
+        It does nothing if a WSGI server has already started the lifecycle by itself.
+
         :param addresses: the server's addresses, as from ``getsockname()``. The first TCP address is
             registered, unless the lifecycle has a ``port``.
         """
-        await self._start_in(Server(), addresses)
+        if self._claim_start("program"):
+            await self._start_in(Server(), addresses)
 
     async def drain(self) -> None:
         """Resign, stop claiming ticks, and drain the instance. The server must keep serving meanwhile."""
@@ -434,6 +442,7 @@ class Lifecycle(Generic[T]):
         registration, self._registration = self._registration, None
         handover, self._handover = self._handover, None
         self._is_started = False
+        self._starters.clear()
         if registration is not None:
             try:
                 if handover is not None and crash_reason(error) is None:
@@ -451,12 +460,18 @@ class Lifecycle(Generic[T]):
 
         await self._disconnect()
 
+    def _claim_start(self, starter: str) -> bool:
+        # The two may run in different threads, and only ``setdefault`` is atomic.
+        return self._starters.setdefault(os.getpid(), starter) == starter
+
     async def _start_in(self, server: Server, addresses: Sequence[Any]) -> None:
         if self._is_started:
             raise RuntimeError("lifecycle has already started, use it with one server at a time")
         if self._override is not None:
             return
 
+        if self._start_flag is not None:
+            self._start_flag[0] = 1
         self._server = server
         address = await self._public_address(addresses) if self._registers else None
         await self.load()

@@ -59,7 +59,7 @@ DEVELOPING = {
     "uvicorn-reload": "uvicorn served_asgi:app --port={port} --reload",
 }
 
-REFUSING = {
+UNSUPPORTED = {
     "daphne": "daphne --port={port} served_asgi:app",
     "uwsgi": "uwsgi_main --http-socket=127.0.0.1:{port} --module=served_wsgi:app",
     "granian-wsgi": f"{GRANIAN} --interface=wsgi served_wsgi:app",
@@ -248,10 +248,20 @@ def test_a_development_server_registers_and_runs_the_job(service: Service, name:
     service.wait_until_serving()
 
 
-@pytest.mark.parametrize("name", REFUSING)
-def test_a_server_that_would_not_run_the_lifecycle_does_not_start(service: Service, name: str) -> None:
-    service.wait_for_failure(REFUSING[name])
-    assert "pass autostart=False" in service.log.read_text()
+@pytest.mark.parametrize("name", UNSUPPORTED)
+def test_a_lifecycle_that_nothing_starts_says_so(service: Service, name: str) -> None:
+    service.spawn(UNSUPPORTED[name])
+    until(lambda: "lifecycle has not started" in service.log.read_text())
+
+
+def test_a_program_starts_its_lifecycle_in_the_workers_of_uwsgi(service: Service) -> None:
+    (service.site.folder / "by_hand.py").write_text(
+        "import uwsgi\n"
+        "from served_wsgi import app, lifecycle\n"
+        f"uwsgi.post_fork_hook = lambda: lifecycle.start(('{HOST}', {service.port}))\n"
+    )
+    service.spawn("uwsgi_main --http-socket=127.0.0.1:{port} --module=by_hand:app --master --die-on-term")
+    service.wait_until_serving()
 
 
 @pytest.mark.parametrize("name", ["gunicorn-sync", "gunicorn-uvicorn", "hypercorn-1", "granian", "waitress"])
@@ -283,6 +293,15 @@ def test_celery_runs_the_job_and_its_tasks_follow_the_configuration(service: Ser
     assert worker.wait(HANG_SECONDS) == 0
     assert not service.client.get_prefix("jobs/api/members/").kvs
     assert "Traceback" not in service.log.read_text()
+
+
+def test_celery_leaves_the_jobs_of_a_web_application_alone(service: Service) -> None:
+    (service.site.folder / "site_tasks.py").write_text(
+        "import celery, served_wsgi\napp = celery.Celery(broker='memory://')\n"
+    )
+    service.spawn("celery -A site_tasks worker --pool=threads --loglevel=INFO")
+    until(lambda: "jobs and leaders run in the web server" in service.log.read_text())
+    assert not service.client.get_prefix("jobs/api/").kvs
 
 
 def test_celery_does_not_start_with_a_configuration_that_it_cannot_read(service: Service) -> None:

@@ -1,6 +1,6 @@
 """Sees to it that a new lifecycle gets started. ``../_autostart.py`` has the same name for asyncio.
 
-WSGI has no lifespan, so a lifecycle attaches itself to the server that imports it, or fails that import.
+WSGI has no lifespan, so a lifecycle attaches itself to the server that imports it, if it can.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
 from .. import _servers
+from .._autostart import expect_start
 from . import _celery, _wsgi
 
 if TYPE_CHECKING:
@@ -20,7 +21,7 @@ _for_gunicorn: list[Lifecycle[Any]] = []
 
 
 def arrange_start(lifecycle: Lifecycle[Any]) -> None:
-    """Have the server of this process start the lifecycle, or fail if it can't. Without one, do nothing."""
+    """Have the server of this process start the lifecycle, if it can. Without one, do nothing."""
     if "celery" in sys.modules:
         _celery.attach(lifecycle)
     if not lifecycle._registers:
@@ -30,8 +31,7 @@ def arrange_start(lifecycle: Lifecycle[Any]) -> None:
         _for_gunicorn.append(lifecycle)
         _attach_to_gunicorn()
     elif name := _servers.server_without_hooks() or _servers.asgi_server_name():
-        # uWSGI would go on without an application after any other exception.
-        raise SystemExit(_unsupported(name, lifecycle))
+        expect_start(lifecycle, _unsupported(name))
     elif _servers.is_launched_by_threaded_server():
         _wsgi.run_in_threaded_server(lifecycle, is_certain=True)
     elif {"flask", "waitress"} & sys.modules.keys() and not (
@@ -41,11 +41,10 @@ def arrange_start(lifecycle: Lifecycle[Any]) -> None:
         _wsgi.run_in_threaded_server(lifecycle, is_certain=False)
 
 
-def _unsupported(server: str, lifecycle: Lifecycle[Any]) -> str:
+def _unsupported(server: str) -> str:
     return (
         f"{server} can't start a folkmoot.sync.Lifecycle; use gunicorn or Waitress, or folkmoot.Lifecycle "
-        f"with an ASGI lifespan, or pass autostart=False and start it yourself "
-        f"service={lifecycle._service!r}"
+        "with an ASGI lifespan"
     )
 
 
@@ -54,12 +53,14 @@ def _attach_to_gunicorn() -> None:
     worker = _servers.gunicorn_worker() if _for_gunicorn else None
     if worker is None or _wsgi.runs_in(worker):
         return
+    if _servers.is_asgi_worker(worker):
+        while _for_gunicorn:
+            expect_start(_for_gunicorn.pop(), _unsupported("an ASGI worker of gunicorn"))
+        return
     if worker.booted:
-        lifecycle = _for_gunicorn.pop()
-        raise RuntimeError(
-            "lifecycle was created after gunicorn's worker had started, import it in the WSGI module "
-            f"service={lifecycle._service!r}"
-        )
+        problem = "it was created after gunicorn's worker had started; import it in the WSGI module"
+        expect_start(_for_gunicorn.pop(), problem)
+        return
     if "run" in vars(worker):
         return
     serve: Callable[[], None] = worker.run
@@ -71,7 +72,8 @@ def _attach_to_gunicorn() -> None:
 
         # gunicorn gives up after an exception only if the worker has not booted.
         worker.booted = False
-        lifecycle = _only_lifecycle(worker)
+        lifecycle = _only_lifecycle()
+        lifecycle._claim_start("server")
         try:
             _wsgi.start_in_gunicorn(lifecycle, worker)
             worker.booted = True
@@ -82,7 +84,7 @@ def _attach_to_gunicorn() -> None:
     worker.run = run
 
 
-def _only_lifecycle(worker: Any) -> Lifecycle[Any]:
+def _only_lifecycle() -> Lifecycle[Any]:
     lifecycle, *others = _for_gunicorn
     if others:
         services = ",".join(one._service for one in _for_gunicorn)
@@ -90,8 +92,6 @@ def _only_lifecycle(worker: Any) -> Lifecycle[Any]:
             "application has several lifecycles, pass register=False or autostart=False to all but the "
             f"server's services={services}"
         )
-    if _servers.is_asgi_worker(worker):
-        raise RuntimeError(_unsupported("an ASGI worker of gunicorn", lifecycle))
     return lifecycle
 
 

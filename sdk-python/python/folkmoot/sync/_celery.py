@@ -49,7 +49,18 @@ def attach(lifecycle: Lifecycle[Any]) -> None:
     def close(**_: object) -> None:
         lifecycle.close()
 
-    signals.worker_init.connect(load, weak=False)
+    def explain(**_: object) -> None:
+        if lifecycle._recipes and not lifecycle._is_started:
+            log.info(
+                "jobs and leaders run in the web server, pass register=False to run them here service=%s",
+                lifecycle._service,
+            )
+
+    # A worker also imports the lifecycle of its web application, often just for the configuration.
+    if lifecycle._has_callers:
+        signals.worker_ready.connect(explain, weak=False)
+    else:
+        signals.worker_init.connect(load, weak=False)
 
 
 def _load_or_exit(lifecycle: Lifecycle[Any]) -> None:

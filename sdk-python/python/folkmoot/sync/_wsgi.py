@@ -97,7 +97,7 @@ def run_in_threaded_server(lifecycle: Lifecycle[Any], *, is_certain: bool) -> No
         while (addresses := threaded_server_addresses()) is None:
             if stopping.wait(POLL_INTERVAL) or (not is_certain and time.monotonic() > deadline):
                 return
-        if lifecycle._is_started or lifecycle._override is not None:
+        if lifecycle._is_started or lifecycle._override is not None or not lifecycle._claim_start("server"):
             return
         if not is_certain:
             log.warning("SIGTERM will skip the drain, start the server with its own command or use gunicorn")
