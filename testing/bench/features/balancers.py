@@ -18,7 +18,7 @@ def fastest_pass(find: Callable[[str], object], keys: list[str]) -> float:
 
 @case("`ring_hash`, 20,000 picks", interface="Python", peer="uhashring", size=100, unit="instances")
 def ring_hash(bench: Bench) -> Times:
-    from uhashring import HashRing
+    from uhashring import HashRing  # type: ignore[import-not-found, unused-ignore]
 
     addresses = [f"10.0.{index // 250}.{index % 250 + 1}:80" for index in range(bench.size)]
     keys = [f"user-{bench.random.getrandbits(32)}" for _ in range(KEYS)]

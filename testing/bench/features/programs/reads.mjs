@@ -30,7 +30,7 @@ async function etcd3() {
     async replay() {
       let seen = 0
       const watcher = client.watch().prefix(start).startRevision('1').watcher()
-      await new Promise((resolve) => watcher.on('put', () => ++seen === count && resolve()))
+      await new Promise((resolve) => watcher.on('put', () => ++seen === count && resolve(seen)))
       await watcher.cancel()
       return seen
     },
@@ -38,11 +38,11 @@ async function etcd3() {
   }
 }
 
-const client = await { folkmoot, etcd3 }[library]()
+const client = await (library === 'etcd3' ? etcd3() : folkmoot())
 const seconds = []
 for (let left = Number(tries); left > 0; left--) {
   const began = performance.now()
-  assert.equal(await client[work](), count)
+  assert.equal(await (work === 'replay' ? client.replay() : client.read()), count)
   seconds.push((performance.now() - began) / 1000)
 }
 console.log(Math.min(...seconds))
