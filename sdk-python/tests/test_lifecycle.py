@@ -11,7 +11,6 @@ import signal
 import socket
 import subprocess
 import sys
-import threading
 from dataclasses import dataclass
 from typing import Any
 
@@ -324,28 +323,27 @@ def test_a_management_command_gets_the_configuration_and_registers_nothing(sync_
     lifecycle.close()
 
 
-@pytest.mark.tier2
-def test_an_unsupported_server_reports_only_a_lifecycle_that_nothing_starts(
-    sync_client: sync.Client, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+@pytest.mark.parametrize(("server", "refusal"), [("uWSGI", SystemExit), ("Daphne", RuntimeError)])
+def test_a_server_that_cannot_start_a_lifecycle_refuses_its_jobs(
+    sync_client: sync.Client,
+    monkeypatch: pytest.MonkeyPatch,
+    caplog: pytest.LogCaptureFixture,
+    server: str,
+    refusal: type[BaseException],
 ) -> None:
-    checks: list[threading.Timer] = []
+    monkeypatch.setattr("folkmoot._servers.server_without_hooks", lambda: server)
+    reader = sync.Lifecycle[Any]("reader", config=dict, client=sync_client)
+    assert "won't register by itself" in caplog.text
+    assert reader.config == {}
+    with pytest.raises(refusal, match="pass autostart=False"):
+        reader.every("report", "1s")(print)
+    reader.close()
 
-    def record(timer: threading.Timer) -> None:
-        checks.append(timer)
-
-    with monkeypatch.context() as patch:
-        patch.setattr("folkmoot._servers.server_without_hooks", lambda: "uWSGI")
-        patch.setattr(threading.Timer, "start", record)
-        started = sync.Lifecycle[None]("started", client=sync_client)
-        sync.Lifecycle[None]("forgotten")
-        Lifecycle[None]("async")
-
-    started.start(ADDRESS)
-    for check in checks:
-        check.function()
-    started.close()
-    errors = [line.getMessage() for line in caplog.records if line.levelno == logging.ERROR]
-    assert [error.rpartition("=")[2] for error in errors] == ["forgotten", "async"]
+    by_hand = sync.Lifecycle[None]("web", client=sync_client, autostart=False)
+    by_hand.every("report", "1h")(print)
+    by_hand.start(ADDRESS)
+    assert len(sync_client.registry().resolve("web")) == 1
+    by_hand.close()
 
 
 def test_a_program_may_start_a_lifecycle_that_its_server_has_started(
@@ -361,6 +359,7 @@ def test_a_program_may_start_a_lifecycle_that_its_server_has_started(
     lifecycle.close()
 
 
+@pytest.mark.tier2
 def test_a_leader_starts_again_however_it_ends(sync_client: sync.Client) -> None:
     lifecycle = sync.Lifecycle[None]("web", client=sync_client)
     endings: list[Any] = [lambda: None, lambda: 1 / 0, sys.exit]

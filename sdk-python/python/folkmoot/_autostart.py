@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import logging
-import mmap
-import threading
 from typing import TYPE_CHECKING, Any
 
 from . import _servers
@@ -14,9 +12,6 @@ if TYPE_CHECKING:
     from .sync._lifecycle import Lifecycle as SyncLifecycle
 
 log = logging.getLogger("folkmoot")
-
-START_WAIT = 10.0
-"""Seconds after which a lifecycle that nothing has started is reported."""
 
 
 def arrange_start(lifecycle: Lifecycle[Any]) -> None:
@@ -29,18 +24,12 @@ def arrange_start(lifecycle: Lifecycle[Any]) -> None:
 
 
 def expect_start(lifecycle: Lifecycle[Any] | SyncLifecycle[Any], problem: str) -> None:
-    """Log an error unless the program starts the lifecycle itself, which can't be known at the import."""
-    # Forked workers share this memory with the master that has imported the application.
-    flag = lifecycle._start_flag = mmap.mmap(-1, 1)
-
-    def check() -> None:
-        if not flag[0] and lifecycle._override is None:
-            log.error(
-                "lifecycle has not started, so nothing is registered and no leaders or jobs run: %s, or "
-                "start it yourself, or pass autostart=False if it only reads the configuration service=%s",
-                *(problem, lifecycle._service),
-            )
-
-    timer = threading.Timer(START_WAIT, check)
-    timer.daemon = True
-    timer.start()
+    """Handle a server that can't start the lifecycle. It may still read its configuration there."""
+    message = (
+        f"{problem}, or pass autostart=False if you start the lifecycle yourself or only read its "
+        f"configuration service={lifecycle._service!r}"
+    )
+    log.warning("lifecycle won't register by itself: %s", message)
+    # uWSGI would go on without an application after any other exception.
+    refusal = SystemExit if _servers.server_without_hooks() == "uWSGI" else RuntimeError
+    lifecycle._refusal = refusal(f"leaders and jobs would never run: {message}")

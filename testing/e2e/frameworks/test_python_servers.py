@@ -249,15 +249,15 @@ def test_a_development_server_registers_and_runs_the_job(service: Service, name:
 
 
 @pytest.mark.parametrize("name", UNSUPPORTED)
-def test_a_lifecycle_that_nothing_starts_says_so(service: Service, name: str) -> None:
-    service.spawn(UNSUPPORTED[name])
-    until(lambda: "lifecycle has not started" in service.log.read_text())
+def test_a_server_that_would_not_run_the_job_does_not_start(service: Service, name: str) -> None:
+    service.wait_for_failure(UNSUPPORTED[name])
+    assert "leaders and jobs would never run" in service.log.read_text()
 
 
 def test_a_program_starts_its_lifecycle_in_the_workers_of_uwsgi(service: Service) -> None:
+    source = (service.site.folder / "served_wsgi.py").read_text()
     (service.site.folder / "by_hand.py").write_text(
-        "import uwsgi\n"
-        "from served_wsgi import app, lifecycle\n"
+        source.replace("config=dict", "config=dict, autostart=False") + "import uwsgi\n"
         f"uwsgi.post_fork_hook = lambda: lifecycle.start(('{HOST}', {service.port}))\n"
     )
     service.spawn("uwsgi_main --http-socket=127.0.0.1:{port} --module=by_hand:app --master --die-on-term")

@@ -6,7 +6,6 @@ from __future__ import annotations
 import inspect
 import json
 import logging
-import mmap
 import os
 import time
 from collections.abc import Callable, Mapping, Sequence
@@ -111,7 +110,7 @@ class Lifecycle(Generic[T]):
 
     Create it at import: it connects only when it is used. Each worker then calls ``load``, ``start``,
     ``drain`` and ``close``: through ``lifespan`` with ASGI, and by itself with gunicorn, Waitress and the
-    development servers. With another server, or with ``autostart=False``, call them yourself.
+    development servers. With another server, pass ``autostart=False`` and call them yourself.
 
     ``FOLKMOOT_ADVERTISE_HOST``, ``FOLKMOOT_ADVERTISE_PORT`` and ``FOLKMOOT_DRAIN_SECONDS`` override ``host``,
     ``port`` and ``drain``. With ``FOLKMOOT_PASSIVE=1``, only the configuration is loaded.
@@ -150,7 +149,8 @@ class Lifecycle(Generic[T]):
         :param grace: seconds that a running job or a leader's work has to end at a stop.
         :param register: whether the service has callers. If not, it needs no port, and a Celery worker that
             imports it starts it, but a WSGI server doesn't.
-        :param autostart: whether the server that imports the lifecycle starts it, or logs that it can't.
+        :param autostart: whether the server that imports the lifecycle starts it. If it can't, declaring
+            a leader, job or consumer fails.
         :param registration: further arguments of ``Registry.register``, such as ``health`` and ``tags``.
         """
         # Rejects a misspelt option now, and not when the server is already listening.
@@ -189,8 +189,8 @@ class Lifecycle(Generic[T]):
         self._is_started = False
         self._starters: dict[int, str] = {}
         """By process id, whether the program or its server was the first to start the lifecycle."""
-        self._start_flag: mmap.mmap | None = None
-        """Set at the start, for ``expect_start``."""
+        self._refusal: BaseException | None = None
+        """Raised for a declaration, under a server that can't start the lifecycle."""
         self._stopped_at: float | None = None
 
         self._leaders: dict[str, Callable[[Leadership], object]] = {}
@@ -460,8 +460,6 @@ class Lifecycle(Generic[T]):
         if self._override is not None:
             return
 
-        if self._start_flag is not None:
-            self._start_flag[0] = 1
         self._server = server
         address = self._public_address(addresses) if self._registers else None
         self.load()
@@ -518,6 +516,8 @@ class Lifecycle(Generic[T]):
             self.drain()
 
     def _declare(self, recipe: _Recipe) -> None:
+        if self._refusal is not None:
+            raise self._refusal
         if self._is_started:
             raise RuntimeError(f"lifecycle has already started, declare this earlier name={recipe.name!r}")
         if any(other.name == recipe.name for other in self._recipes):
