@@ -15,5 +15,6 @@ async def greet() -> str:
     return f"hello from {lifecycle.client.instance_id}, in Python"
 
 
-# A request fails if the backend closes its idle connection just then, so leave that to the gateway, which waits 4 s.
+# A request fails if the backend closes its idle connection just then. So leave that to the gateway, which
+# waits 4 s.
 uvicorn.run(app, port=0, log_level="warning", timeout_keep_alive=75)
