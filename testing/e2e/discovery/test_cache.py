@@ -40,7 +40,7 @@ def bytes_for_a_change(folder, count):
     folder.mkdir()
     with Stage(folder) as stage:
         put(stage, range(count), 80)
-        stage.start_agent()
+        stage.start_agent("--max-memory-bytes=2GiB")
         at_start = written_once_saved(stage)
         for number in range(SINGLE_CHANGES):
             put(stage, [number], 81)
