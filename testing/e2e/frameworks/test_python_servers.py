@@ -65,6 +65,7 @@ UNSUPPORTED = {
     "granian-wsgi": f"{GRANIAN} --interface=wsgi served_wsgi:app",
     "hypercorn-wsgi": "hypercorn served_wsgi:app --bind=127.0.0.1:{port}",
     "gunicorn-asgi-app": f"{GUNICORN} served_asgi:app",
+    "gunicorn-uvicorn-preload": f"{GUNICORN} served_wsgi:app -k uvicorn_worker.UvicornWorker --preload",
 }
 
 

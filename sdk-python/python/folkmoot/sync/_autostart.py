@@ -43,8 +43,8 @@ def arrange_start(lifecycle: Lifecycle[Any]) -> None:
 
 def _unsupported(server: str) -> str:
     return (
-        f"{server} can't start a folkmoot.sync.Lifecycle; use gunicorn or Waitress, or folkmoot.Lifecycle "
-        "with an ASGI lifespan"
+        f"{server} can't start a folkmoot.sync.Lifecycle; use gunicorn's WSGI workers or Waitress, or "
+        "folkmoot.Lifecycle in a lifespan under uvicorn (Django has no lifespan, so mount it in Starlette)"
     )
 
 
@@ -55,7 +55,11 @@ def _attach_to_gunicorn() -> None:
         return
     if _servers.is_asgi_worker(worker):
         while _for_gunicorn:
-            expect_start(_for_gunicorn.pop(), _unsupported("an ASGI worker of gunicorn"))
+            lifecycle = _for_gunicorn.pop()
+            expect_start(lifecycle, _unsupported("an ASGI worker of gunicorn"))
+            # With --preload, the work is already declared, and Python ignores what a fork's hook raises.
+            if lifecycle._recipes and lifecycle._refusal is not None:
+                _refuse_to_run(worker, lifecycle._refusal)
         return
     if worker.booted:
         problem = "it was created after gunicorn's worker had started; import it in the WSGI module"
@@ -80,6 +84,14 @@ def _attach_to_gunicorn() -> None:
             return serve()
         finally:
             lifecycle.close(sys.exc_info()[1])
+
+    worker.run = run
+
+
+def _refuse_to_run(worker: Any, refusal: BaseException) -> None:
+    def run() -> None:
+        worker.booted = False
+        raise refusal
 
     worker.run = run
 
