@@ -288,6 +288,16 @@ async def test_q_10_many_receivers_stay_within_the_limits_of_a_store(kind: str, 
             assert not list(await client.get_prefix("q/"))
 
 
+async def test_a_stored_queue_with_a_name_above_the_limit_can_be_emptied(client: Client) -> None:
+    name = "q" * 1025
+    await client.put(f"{name}/items/first", "stored")
+
+    message = await client.receive(name, timeout=PATIENCE)
+    assert message.value == b"stored"
+    await message.ack()
+    assert not (await client.get_prefix(f"{name}/items/")).kvs
+
+
 def test_q_10_t_5_a_forked_child_shares_no_receiver_or_counter(store: Store, name: str) -> None:
     script = """
         import os, sys

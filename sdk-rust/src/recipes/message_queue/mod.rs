@@ -241,7 +241,6 @@ impl Client {
     ) -> Result<Claim> {
         let keys = &QueueKeys::of(name)?;
         let policy = Policy::of(&options)?;
-        super::keys::check_name(name)?;
         let connections = self.connections()?;
         // Declared before the wait, so that a cancellation starts its cleanup before this is dropped.
         let _owed = connections.owe_cleanup();
