@@ -118,8 +118,8 @@ pub use folkmoot_client::{
 pub use folkmoot_client::{TraceParent, start_with_parent, with_parent};
 pub use health::{EventLoop, HealthCheck, Probe};
 pub use held::Held;
-pub use lifecycle::lifecycle_variables;
 pub use http_call::{HTTP_CONNECT_TIMEOUT, HttpBody, HttpCall, HttpRequest, HttpTarget};
+pub use lifecycle::lifecycle_variables;
 pub use log::{Log, LogLevel, LogRecord, log_to};
 pub use mutex::Mutex;
 pub use recipes::{Claims, Stm, View};
