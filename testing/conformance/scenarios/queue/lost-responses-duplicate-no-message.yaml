@@ -25,3 +25,5 @@ steps:
   - {ctl: muted, args: {client: a}}
   - {ctl: drop_streams, args: {client: a}}
   - {await: acked}
+  # The shared session ends shortly after its last receiver, and long before its TTL.
+  - {ctl: leases, args: {count: 0, within: 10}}
