@@ -32,14 +32,16 @@ async fn changed<T>(
 
 on_each! {
     async fn cf_11_c_11_the_type_selects_the_reading_and_debug_output_hides_values(server) {
-        let config = server.client().await.config("gw");
+        let client = server.client().await;
+        let config = client.config("gw");
         config.publish().set("timeout_ms", "0900").set("upstreams.yaml", "[1.10, 007, true]").commit().await.unwrap();
         let read = config.typed::<Gateway>().open().await.unwrap();
         assert_eq!((read.current().timeout_ms, &*read.current().upstreams.join(" ")), (900, "1.10 007 true"));
-        let publish = config.publish().set("timeout_ms", "hunter2");
+        // With an earlier release in its namespace, the reader would fall back to that.
+        let invalid = client.config("invalid");
+        let publish = invalid.publish().set("timeout_ms", "hunter2");
         publish.clone().commit().await.unwrap();
-        // Another kind of reader would start with the release of the first, once that has reported it.
-        let error = config.typed::<Gateway>().once().open().await.unwrap_err();
+        let error = invalid.typed::<Gateway>().open().await.unwrap_err();
         assert!(error.message().contains(r#"path="timeout_ms""#), "{error}");
         let printed = format!("{read:?} {publish:?}");
         assert!(!printed.contains("hunter2") && !printed.contains("1.10"), "{printed}");
