@@ -27,6 +27,9 @@ def written_once_saved(stage):
 
     def is_saved(path):
         with path.open("rb") as file:
+            # The nodes have a file of their own, which is written sooner.
+            if b'"name":"s0"' not in file.read(300):
+                return False
             file.seek(max(0, path.stat().st_size - 300))
             position = re.search(rb'"index":(\d+),"names_index"', file.read())
         return position and int(position[1]) >= revision
