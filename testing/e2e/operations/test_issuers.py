@@ -319,7 +319,7 @@ def test_a_login_ends_with_its_token(site):
         assert "invalid auth token" in refusal(member, WHO_AM_I, token)
 
 
-@pytest.mark.parametrize("failed_logins", [1, pytest.param(6, marks=pytest.mark.nightly)])
+@pytest.mark.parametrize("failed_logins", [1, pytest.param(12, marks=pytest.mark.nightly)])
 def test_a_watch_outlasts_each_state_of_a_late_rotation(site, failed_logins):
     issuer = Issuer(site)
     [member] = start(site, issuer.settings())
@@ -341,7 +341,8 @@ def test_a_watch_outlasts_each_state_of_a_late_rotation(site, failed_logins):
         if content is not None:
             (site.folder / name).write_text(content)
     member.call("folkmoot/logins/logout", login)
-    until(lambda: all(output(name).count("cannot log in again") >= failed_logins for name in contents), 300)
+    # The pause after a refused login grows to a minute.
+    until(lambda: all(output(name).count("cannot log in again") >= failed_logins for name in contents), 900)
 
     member.put("shop/a", "after", token=log_in(member, issuer.token()))
     for name in contents:
