@@ -133,7 +133,7 @@ export interface WatchOptions extends StreamOptions {
   progress?: boolean | undefined
   /** Ends the watch with `OVERFLOW` if the consumer is too slow, instead of pausing it. */
   failWhenFull?: boolean | undefined
-  /** Maximum number of batches and bytes buffered for the consumer; 1024 and 64 MiB by default. */
+  /** Maximum number of batches and bytes buffered for the consumer; 16,384 and 64 MiB by default. */
   buffer?: { batches: number; bytes: number } | undefined
 }
 

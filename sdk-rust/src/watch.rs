@@ -13,7 +13,10 @@ use crate::outage::Acceptance;
 use crate::watch_hub::queue::{Item, Pop, Queue};
 use crate::watch_hub::{Spec, Subscription};
 
-const BATCHES_MAX: usize = 1024;
+/// A member replays thousands of revisions at once, and those that don't fit are sent again.
+const BATCHES_MAX: usize = 16_384;
+/// A recipe starts at the current revision, and a process can have many.
+const RECIPE_BATCHES_MAX: usize = 1024;
 const BYTES_MAX: usize = 64 << 20;
 /// Limits both the buffer of a recipe's watch and a single revision in it.
 const RECIPE_BYTES_MAX: usize = 16 << 20;
@@ -150,7 +153,7 @@ impl WatchBuilder {
         self
     }
 
-    /// Sets how much is buffered for the consumer; 1024 batches and 64 MiB by default.
+    /// Sets how much is buffered for the consumer; 16,384 batches and 64 MiB by default.
     ///
     /// A single batch is allowed to exceed the byte limit.
     pub fn buffer(mut self, batches: usize, bytes: usize) -> Self {
@@ -204,7 +207,7 @@ impl WatchBuilder {
 
     /// Starts the watch of a recipe. A huge revision counts as compacted, so that the recipe reads its keys again.
     pub(crate) fn open_at(self, next: i64) -> Result<Watcher> {
-        self.buffer(BATCHES_MAX, RECIPE_BYTES_MAX).start(next, RECIPE_BYTES_MAX)
+        self.buffer(RECIPE_BATCHES_MAX, RECIPE_BYTES_MAX).start(next, RECIPE_BYTES_MAX)
     }
 
     /// Starts the watch at the revision `next`. A revision with more than `revision_bytes_max` ends it as compacted.

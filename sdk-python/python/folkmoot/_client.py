@@ -289,7 +289,7 @@ class Client(ClientBase):
         :param deletes: deliver deletions.
         :param progress: deliver an empty batch when the store reports its progress.
         :param fail_when_full: raise ``Overflow`` if the consumer is too slow, instead of pausing the watch.
-        :param buffer: maximum number of batches and bytes buffered for the consumer, 1024 and 64 MiB by
+        :param buffer: maximum number of batches and bytes buffered for the consumer, 16,384 and 64 MiB by
             default.
         """
         options = self._watch(keys, from_revision, prev, puts, deletes, progress, fail_when_full, buffer)
