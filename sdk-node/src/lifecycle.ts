@@ -169,6 +169,7 @@ export class Lifecycle<T = unknown> implements AsyncDisposable {
     this.#client = environment === undefined ? options.client : options.client?.inEnvironment(environment)
     if (options.logger !== undefined) useLogger(checkLogger(options.logger))
     this.#unstarted = new UnstartedCheck(this.#service)
+    if (this.#variables.passive) this.#unstarted.end()
   }
 
   /** The service's client. It stays open until the last request has finished. */

@@ -80,8 +80,7 @@ export function warn(
   cause?: Error | string,
   code?: string,
 ): void {
-  const values = Object.entries(fields).map(([name, value]) => ` ${name}=${value}`)
-  const line = message + values.join('')
+  const line = lineOf(message, fields)
   if (cause === undefined) {
     write({ level: 'warn', message, fields, line }, code)
     return
@@ -91,6 +90,16 @@ export function warn(
   // The stack of the application's own error shows where to look.
   const shown = err === cause && !(err instanceof FolkmootError) ? inspect(err) : err.message
   write({ level: 'warn', message, fields: { ...fields, err }, line: `${line}: ${shown}` }, code)
+}
+
+/** @internal Logs an error. */
+export function error(message: string, fields: Record<string, string>): void {
+  write({ level: 'error', message, fields, line: lineOf(message, fields) })
+}
+
+function lineOf(message: string, fields: Record<string, string>): string {
+  const values = Object.entries(fields).map(([name, value]) => ` ${name}=${value}`)
+  return message + values.join('')
 }
 
 function write({ level, message, fields, line, detail }: LogRecord, code = 'FOLKMOOT'): void {

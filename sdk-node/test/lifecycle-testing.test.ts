@@ -1,6 +1,7 @@
 // What a lifecycle offers to an application's tests. No store runs here.
 import assert from 'node:assert/strict'
 import { once } from 'node:events'
+import { createServer } from 'node:http'
 import { test } from 'node:test'
 import { setInterval } from 'node:timers/promises'
 import { Lifecycle } from 'folkmoot'
@@ -58,18 +59,31 @@ test("a test runs a leader's work until its signal, and gets any other error", a
   await assert.rejects(lifecycle.runLeader('broken', { signal: stop.signal }), /broken/)
 })
 
-test('a lifecycle with a job that is never started says so once', async (t) => {
+test('a lifecycle that is never started warns of its job, and logs one error once a server listens', async (t) => {
   t.mock.timers.enable({ apis: ['setInterval'] })
-  const warnings: unknown[] = []
-  const warn = (fields: object, message: string) => warnings.push([fields, message.split(',')[0]])
-  await using forgotten = new Lifecycle('forgotten', { logger: { info() {}, warn, error: warn } })
+  const lines: string[] = []
+  const log = (level: string) => (fields: Record<string, unknown>, message: string) => {
+    assert.match(message, /has not been started.*call lifecycle.serve/)
+    lines.push(`${level} ${fields['service']}`)
+  }
+  const logger = { info() {}, warn: log('warn'), error: log('error') }
+  await using forgotten = new Lifecycle('forgotten', { logger })
   forgotten.every('report', '1h', () => {})
   await using _withoutWork = new Lifecycle('reader')
   await using tested = new Lifecycle('tested')
   tested.every('report', '1h', () => {})
   await tested.runTick('report')
+  process.env['FOLKMOOT_PASSIVE'] = '1'
+  await using passive = new Lifecycle('passive')
+  delete process.env['FOLKMOOT_PASSIVE']
+  passive.every('report', '1h', () => {})
 
   t.mock.timers.tick(60_000)
+  assert.deepEqual(lines.splice(0), ['warn forgotten'])
 
-  assert.deepEqual(warnings, [[{ service: 'forgotten' }, 'lifecycle has not been started']])
+  const server = createServer().listen(0, '127.0.0.1')
+  t.after(() => server.close())
+  await once(server, 'listening')
+  t.mock.timers.tick(60_000)
+  assert.deepEqual(lines.sort(), ['error forgotten', 'error reader'])
 })
