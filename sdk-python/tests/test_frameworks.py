@@ -281,6 +281,20 @@ def test_uvicorn_does_not_replace_workers_whose_registration_is_refused(site: Si
     assert "AlreadyRegistered" in site.log.read_text()
 
 
+def test_r_27_a_server_that_does_not_run_the_lifespan_logs_why_and_keeps_serving(site: Site) -> None:
+    (site.folder / "impatient.py").write_text(
+        "from folkmoot import _unstarted\n"
+        "_unstarted.POLL_INTERVAL = _unstarted.START_WAIT = 0.01\n"
+        "from main import app\n"
+    )
+    site.start("uvicorn impatient:app --port 0 --lifespan off")
+
+    eventually_sync("the error", lambda: "the server hasn't run its lifespan" in site.log.read_text())
+    eventually_sync("the address", lambda: "running on" in site.log.read_text())
+    [address] = re.findall(r"running on http://(\S+)", site.log.read_text())
+    assert get(address, "slow") is None
+
+
 def test_servers_that_start_during_an_outage_wait_for_the_store(site: Site, own_server: Store) -> None:
     own_server.kill()
     site.start(UVICORN)

@@ -332,8 +332,12 @@ def test_a_server_that_cannot_start_a_lifecycle_refuses_its_jobs(
     refusal: type[BaseException],
 ) -> None:
     monkeypatch.setattr("folkmoot._servers.server_without_hooks", lambda: server)
+    monkeypatch.setattr("folkmoot._unstarted._settled", set[Any]())
+    # Django imports the module again for each request that fails.
+    sync.Lifecycle[Any]("reader", client=sync_client)
     reader = sync.Lifecycle[Any]("reader", config=dict, client=sync_client)
-    assert "won't register by itself" in caplog.text
+    [record] = [record for record in caplog.records if "has not been started" in record.message]
+    assert record.levelno == logging.ERROR
     assert reader.config == {}
     with pytest.raises(refusal, match="pass autostart=False"):
         reader.every("report", "1s")(print)

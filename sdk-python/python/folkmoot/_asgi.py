@@ -19,6 +19,7 @@ from . import _os
 from ._errors import FolkmootError
 from ._servers import Server, find_asgi_server, is_test
 from ._sigterm import DelayedSigterm, can_handle_signals
+from ._unstarted import note_start
 
 if TYPE_CHECKING:
     from ._lifecycle import Lifecycle
@@ -63,6 +64,7 @@ async def serve(lifecycle: Lifecycle[Any]) -> AsyncGenerator[None]:
         yield
         return
 
+    note_start(lifecycle._service)
     server = _find_server(lifecycle)
     try:
         await _retry_during_outage(lifecycle.load, server or Server())

@@ -6,6 +6,7 @@ on the call stack. Everything that depends on a server's internals is in this mo
 
 from __future__ import annotations
 
+import asyncio
 import os
 import signal
 import stat
@@ -39,12 +40,19 @@ def is_called_by(module: str, function: str | None = None) -> bool:
 
 def is_test() -> bool:
     """Return whether a test seems to run this process."""
-    return is_called_by("unittest") or any(module in sys.modules for module in TEST_MODULES)
+    is_unittest = any(any(frames("unittest", stack)) for stack in sys._current_frames().values())
+    return is_unittest or any(module in sys.modules for module in TEST_MODULES)
 
 
-def _local(module: str, name: str, attribute: str) -> Any:
+def is_importing(thread: int) -> bool:
+    """Return whether a thread is in the middle of an import."""
+    stack = sys._current_frames().get(thread)
+    return stack is not None and any(frames("importlib", stack))
+
+
+def _local(module: str, name: str, attribute: str, stack: FrameType | None = None) -> Any:
     """Return the innermost variable with this name and attribute in a module's frames, or ``None``."""
-    values = (frame.f_locals.get(name) for frame in frames(module))
+    values = (frame.f_locals.get(name) for frame in frames(module, stack))
     return next((value for value in values if hasattr(value, attribute)), None)
 
 
@@ -247,9 +255,10 @@ class Granian(Server):
         return [address for address in _os.own_listeners() if address[1] == port] or None
 
 
-def gunicorn_worker() -> Any:
+def gunicorn_worker(stack: FrameType | None = None) -> Any:
     """Return the gunicorn worker that this process is, or ``None``."""
-    return _local("gunicorn.workers", "self", "booted") or _local("gunicorn.arbiter", "worker", "booted")
+    worker = _local("gunicorn.workers", "self", "booted", stack)
+    return worker or _local("gunicorn.arbiter", "worker", "booted", stack)
 
 
 def is_asgi_worker(worker: Any) -> bool:
@@ -258,15 +267,18 @@ def is_asgi_worker(worker: Any) -> bool:
     return any("uvicorn" in name or "asgi" in name for name in names)
 
 
-def find_asgi_server() -> Server | None:
-    """Return the server that runs this lifespan, if it is a known one."""
+def _find_uvicorn(stack: FrameType | None = None) -> Any:
     # Under gunicorn or in a task, uvicorn isn't on the stack, but it handles the signals.
     owners = [
         getattr(signal.getsignal(number), "__self__", None) for number in (signal.SIGTERM, signal.SIGINT)
     ]
     uvicorn = next((owner for owner in owners if hasattr(owner, "server_state")), None)
-    uvicorn = uvicorn or _local("uvicorn.server", "self", "server_state")
+    return uvicorn or _local("uvicorn.server", "self", "server_state", stack)
 
+
+def find_asgi_server() -> Server | None:
+    """Return the server that runs this lifespan, if it is a known one."""
+    uvicorn = _find_uvicorn()
     if worker := gunicorn_worker():
         return UvicornInGunicorn(worker, uvicorn) if uvicorn else Gunicorn(worker)
     if uvicorn:
@@ -294,6 +306,26 @@ def threaded_server_addresses() -> list[Any] | None:
                 if modules & {"werkzeug.serving", "django.core.servers.basehttp"}:
                     return [server.socket.getsockname()]
     return None
+
+
+def is_serving() -> bool:
+    """Return whether a known server accepts requests in any thread, so that a lifespan's startup is over."""
+    return any(map(_is_serving, sys._current_frames().values())) or threaded_server_addresses() is not None
+
+
+def _is_serving(stack: FrameType) -> bool:
+    # A port that workers share says nothing, because it's open before this worker has started.
+    if runner := _local("hypercorn", "runner", "get_loop", stack):
+        with suppress(RuntimeError):
+            tasks = asyncio.all_tasks(runner.get_loop())
+            return any("server_tasks" in frame.f_locals for task in tasks for frame in task.get_stack())
+        return False
+    if any(frames("granian.server", stack)):
+        # Its worker makes this function once the lifespan has started.
+        return _local("granian.server", "serve", "__call__", stack) is not None
+    if uvicorn := _find_uvicorn(stack):
+        return bool(uvicorn.started)
+    return bool(getattr(gunicorn_worker(stack), "servers", None)) or any(frames("daphne.server", stack))
 
 
 def is_launched_by_threaded_server() -> bool:

@@ -12,7 +12,7 @@ from itertools import takewhile
 from pathlib import Path
 
 import pytest
-from deployment import RECORDS, Deployment, get
+from deployment import RECORDS, Deployment, connect, get
 from folkmoot import Keys
 
 from harness import HANG_SECONDS, HOST, Site, until
@@ -67,6 +67,25 @@ UNSUPPORTED = {
     "gunicorn-asgi-app": f"{GUNICORN} served_asgi:app",
     "gunicorn-uvicorn-preload": f"{GUNICORN} served_wsgi:app -k uvicorn_worker.UvicornWorker --preload",
 }
+
+ASGI = {
+    "uvicorn": "uvicorn served_asgi:app --port={port}",
+    "gunicorn-uvicorn-preload": f"{UVICORN_WORKER} --preload",
+    "gunicorn-asgi": f"{GUNICORN} served_asgi:app -k asgi",
+    "hypercorn": HYPERCORN,
+    "granian": f"{GRANIAN} --interface=asgi served_asgi:app",
+}
+
+DJANGO = {
+    "gunicorn": (f"{GUNICORN} django_site:wsgi", "import it in wsgi.py"),
+    "uvicorn": ("uvicorn django_site:asgi --port={port}", "mount it in Starlette"),
+    "daphne": ("daphne --port={port} django_site:asgi", "mount it in Starlette"),
+}
+"""The servers that can't start a lifecycle that only Django's views import, and the remedy."""
+
+UNSTARTED = "lifecycle has not been started"
+WARM_UP_SECONDS = 8
+"""Longer than a lifecycle waits for its start once the server accepts requests."""
 
 
 @pytest.fixture(scope="session")
@@ -253,6 +272,60 @@ def test_a_development_server_registers_and_runs_the_job(service: Service, name:
 def test_a_server_that_would_not_run_the_job_does_not_start(service: Service, name: str) -> None:
     service.wait_for_failure(UNSUPPORTED[name])
     assert "leaders and jobs would never run" in service.log.read_text()
+
+
+@pytest.mark.parametrize("name", ASGI)
+def test_r_27_a_lifespan_that_never_runs_is_an_error_in_the_log(service: Service, name: str) -> None:
+    server = service.spawn(ASGI[name].replace(":app", ":outer"))
+    until(lambda: f"ERROR:folkmoot:{UNSTARTED}" in service.log.read_text())
+    assert "outermost application" in service.log.read_text()
+    assert server.poll() is None
+
+
+@pytest.mark.parametrize("name", ASGI)
+def test_r_27_a_slow_lifespan_is_no_error(service: Service, name: str) -> None:
+    service.site.env["WARM_UP_SECONDS"] = str(WARM_UP_SECONDS)
+    service.spawn(ASGI[name])
+    service.wait_until_serving()
+    assert UNSTARTED not in service.log.read_text()
+
+
+def serve_django(service: Service, command: str) -> None:
+    """Starts a project whose views import the lifecycle, and sends the request that loads them."""
+    service.site.env["DJANGO_SETTINGS_MODULE"] = "django_settings"
+    (service.site.folder / "django_settings.py").write_text(
+        f"import steps\nALLOWED_HOSTS = ['{HOST}']\nROOT_URLCONF = 'served_django'\nSECRET_KEY = 'test'\n"
+    )
+    (service.site.folder / "django_site.py").write_text(
+        "from django.core.asgi import get_asgi_application\n"
+        "from django.core.wsgi import get_wsgi_application\n"
+        "asgi = get_asgi_application()\nwsgi = get_wsgi_application()\n"
+    )
+    service.spawn(command)
+
+    def status() -> int:
+        with connect(f"{HOST}:{service.port}") as connection:
+            connection.request("GET", "/")
+            return int(connection.getresponse().status)
+
+    until(status)
+
+
+@pytest.mark.parametrize("name", DJANGO)
+def test_r_27_a_lifecycle_that_only_views_import_is_one_error(service: Service, name: str) -> None:
+    command, remedy = DJANGO[name]
+    serve_django(service, command)
+    [line] = [line for line in service.log.read_text().splitlines() if UNSTARTED in line]
+    assert "ERROR" in line
+    assert remedy in line
+
+
+def test_waitress_starts_a_lifecycle_once_the_views_have_declared_its_jobs(service: Service) -> None:
+    views = service.site.folder / "served_django.py"
+    views.write_text(views.read_text().replace("@lifecycle", "import time\ntime.sleep(1)\n@lifecycle"))
+    serve_django(service, "waitress --listen=127.0.0.1:{port} django_site:wsgi")
+    service.wait_until_serving()
+    assert "Traceback" not in service.log.read_text()
 
 
 def test_a_program_starts_its_lifecycle_in_the_workers_of_uwsgi(service: Service) -> None:

@@ -10,7 +10,7 @@ import sys
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
-from .. import _servers
+from .. import _servers, _unstarted
 from .._autostart import expect_start
 from . import _celery, _wsgi
 
@@ -34,16 +34,17 @@ def arrange_start(lifecycle: Lifecycle[Any]) -> None:
         expect_start(lifecycle, _unsupported(name))
     elif _servers.is_launched_by_threaded_server():
         _wsgi.run_in_threaded_server(lifecycle, is_certain=True)
-    elif {"flask", "waitress"} & sys.modules.keys() and not (
-        _servers.is_test() or _servers.is_called_by("celery")
-    ):
+    elif not (_servers.is_test() or _servers.is_called_by("celery")):
         # The program may go on to call `app.run()` or `waitress.serve()`.
-        _wsgi.run_in_threaded_server(lifecycle, is_certain=False)
+        if {"flask", "waitress"} & sys.modules.keys():
+            _wsgi.run_in_threaded_server(lifecycle, is_certain=False)
+        # Or it calls `uvicorn.run()`, or this is the thread in which Django imports its views.
+        _unstarted.watch(lifecycle, _unsupported("this server"))
 
 
 def _unsupported(server: str) -> str:
     return (
-        f"{server} can't start a folkmoot.sync.Lifecycle; use gunicorn's WSGI workers or Waitress, or "
+        f"{server} can't start a folkmoot.sync.Lifecycle; use gunicorn's WSGI workers or waitress-serve, or "
         "folkmoot.Lifecycle in a lifespan under uvicorn (Django has no lifespan, so mount it in Starlette)"
     )
 
@@ -62,7 +63,7 @@ def _attach_to_gunicorn() -> None:
                 _refuse_to_run(worker, lifecycle._refusal)
         return
     if worker.booted:
-        problem = "it was created after gunicorn's worker had started; import it in the WSGI module"
+        problem = "it was created after gunicorn's worker had started; import it in wsgi.py, not just views"
         expect_start(_for_gunicorn.pop(), problem)
         return
     if "run" in vars(worker):

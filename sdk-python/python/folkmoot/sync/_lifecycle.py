@@ -24,6 +24,7 @@ from .._servers import Server
 from .._typed import parser
 from .._types import MissedTicks
 from .._unclaimed import unclaimed
+from .._unstarted import note_start
 from ._autostart import arrange_start
 from ._call import settle
 from ._client import Client
@@ -150,7 +151,7 @@ class Lifecycle(Generic[T]):
         :param register: whether the service has callers. If not, it needs no port, and a Celery worker that
             imports it starts it, but a WSGI server doesn't.
         :param autostart: whether the server that imports the lifecycle starts it. If it can't, declaring
-            a leader, job or consumer fails.
+            a leader, job or consumer fails. A server that runs without having started it logs an error.
         :param registration: further arguments of ``Registry.register``, such as ``health`` and ``tags``.
         """
         # Rejects a misspelt option now, and not when the server is already listening.
@@ -460,6 +461,7 @@ class Lifecycle(Generic[T]):
         if self._override is not None:
             return
 
+        note_start(self._service)
         self._server = server
         address = self._public_address(addresses) if self._registers else None
         self.load()

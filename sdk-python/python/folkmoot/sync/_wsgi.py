@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 from weakref import WeakSet
 
 from .._errors import FolkmootError
-from .._servers import Gunicorn, Server, threaded_server_addresses
+from .._servers import Gunicorn, Server, is_importing, threaded_server_addresses
 from .._sigterm import DelayedSigterm, can_handle_signals
 
 if TYPE_CHECKING:
@@ -92,7 +92,14 @@ def run_in_threaded_server(lifecycle: Lifecycle[Any], *, is_certain: bool) -> No
     if is_certain and can_handle_signals():
         _stop_in_background(lifecycle, stopping, DelayedSigterm(stopping.set))
 
+    creator = threading.get_ident()
+    is_late = threaded_server_addresses() is not None
+
     def start() -> None:
+        # Django imports its views at the first request. Their module has yet to declare its leaders and jobs.
+        while is_late and is_importing(creator):
+            time.sleep(POLL_INTERVAL)
+
         deadline = time.monotonic() + LISTEN_WAIT
         while (addresses := threaded_server_addresses()) is None:
             if stopping.wait(POLL_INTERVAL) or (not is_certain and time.monotonic() > deadline):

@@ -9,7 +9,7 @@ import folkmoot
 from starlette.applications import Starlette
 from starlette.requests import Request
 from starlette.responses import JSONResponse
-from starlette.routing import Route
+from starlette.routing import Mount, Route
 from steps import note
 
 lifecycle = folkmoot.Lifecycle("api", config=dict)
@@ -18,6 +18,7 @@ lifecycle = folkmoot.Lifecycle("api", config=dict)
 @contextlib.asynccontextmanager
 async def lifespan(_app: Starlette) -> AsyncIterator[None]:
     note("loaded")
+    await asyncio.sleep(float(os.environ.get("WARM_UP_SECONDS", "0")))
     async with lifecycle.lifespan():
         yield
     await asyncio.sleep(0.5)
@@ -29,6 +30,8 @@ async def greet(_request: Request) -> JSONResponse:
 
 
 app = Starlette(routes=[Route("/", greet)], lifespan=lifespan)
+# Starlette doesn't run the lifespan of a mounted application.
+outer = Starlette(routes=[Mount("/", app)])
 
 
 @lifecycle.every("jobs/api", "1s")
