@@ -5,18 +5,20 @@ from __future__ import annotations
 import asyncio
 import inspect
 import os
+import re
 from collections.abc import AsyncIterable, AsyncIterator, Callable, Generator, Iterable, Iterator, Mapping
 from concurrent import futures
 from contextlib import contextmanager
 from functools import partial
 from threading import Thread
 from time import monotonic
-from typing import Any, Literal
+from typing import Any, Generic, Literal, TypeVar
 
 from . import _encode as enc
 from . import _native as native
 from . import sync
 from ._balancer import Balancer
+from ._errors import FolkmootError
 from ._lifecycle import Lifecycle
 from ._registry import Registry
 from ._requests import policy
@@ -24,6 +26,7 @@ from ._requests import policy
 AnyRegistry = Registry | sync.Registry
 AnyLifecycle = Lifecycle[Any] | sync.Lifecycle[Any]
 Failure = Literal["unsent", "broken", "timeout", "caller"]
+_T = TypeVar("_T")
 
 CONNECT_TIMEOUT = native.http_connect_timeout()
 """Seconds for which an attempt waits for its connection, at most."""
@@ -32,12 +35,33 @@ _WAIT_FACTOR = 1.1
 """Stretches a request's wait for the instances. httpx's default timeout equals the wait for the store,
 and would otherwise end just before the cache is read."""
 
+_HOST_NAME = re.compile(r"[\w.~!$&'()*+,;=-]+", re.ASCII)
+"""The characters that RFC 3986 allows in a host name without an escape."""
 
-class OpeningTimeoutError(Exception):
-    """A request's timeout has passed before the instances were first read."""
 
-    def __init__(self, timeout: float | None) -> None:
-        super().__init__(f"store has not listed the instances yet timeout={timeout}s")
+class NoInstanceError(Exception):
+    """A request has found no instance. An adapter raises its client's error with the same message."""
+
+    def __init__(self, service: str, cause: object, *, is_timeout: bool = False) -> None:
+        super().__init__(f'call failed service="{service}": {cause}')
+        self.is_timeout = is_timeout
+
+
+class PerProcess(Generic[_T]):
+    """A value for each process, because a forked child must not use the connections of its parent."""
+
+    def __init__(self, make: Callable[[], _T]) -> None:
+        self._make = make
+        self._values = {os.getpid(): make()}
+
+    def get(self) -> _T:
+        """Return this process's value, after making it if there is none."""
+        pid = os.getpid()
+        return self._values.get(pid) or self._values.setdefault(pid, self._make())
+
+    def pop(self) -> _T | None:
+        """Remove and return this process's value."""
+        return self._values.pop(os.getpid(), None)
 
 
 def _blocking(registry: AnyRegistry) -> sync.Registry:
@@ -98,6 +122,8 @@ class Service:
         _check_type("lifecycle", lifecycle, Lifecycle, sync.Lifecycle)
 
         self.name = enc.text(name, "service")
+        if not _HOST_NAME.fullmatch(name):
+            raise ValueError(f"service must be a name such as inventory, not {name!r}")
         self.host = name.lower()
         self._registry = registry
         self._lifecycle = lifecycle
@@ -107,40 +133,25 @@ class Service:
         self._own_client: sync.Client | None = None
         self._opened: _Opening | None = None
 
-    def balancer(self, timeout: float | None) -> Balancer:
-        """Return the balancer. If it isn't open yet, wait for about ``timeout`` seconds at most."""
+    def exchange(self, method: str, headers: Mapping[str, Any], timeout: float | None) -> Exchange:
+        """Pick the first instance for a request. Wait for the store for about ``timeout`` seconds at most."""
         opening = self._opening()
-        if opening.balancer is not None:
-            return opening.balancer
-        if not futures.wait([opening.future], timeout and timeout * _WAIT_FACTOR).done:
-            raise OpeningTimeoutError(timeout)
-        return opening.future.result()
+        if opening.balancer is None:
+            futures.wait([opening.future], timeout and timeout * _WAIT_FACTOR)
+        return self._pick(opening.balancer or self._outcome(opening, timeout), method, headers)
 
-    async def async_balancer(self, timeout: float | None) -> Balancer:
-        """Like ``balancer``, for asyncio."""
+    async def async_exchange(
+        self, method: str, headers: Mapping[str, Any], timeout: float | None
+    ) -> Exchange:
+        """Like ``exchange``, for asyncio."""
         opening = self._opening()
-        if opening.balancer is not None:
-            return opening.balancer
-        opened = asyncio.wrap_future(opening.future)
-        try:
-            await asyncio.wait([opened], timeout=timeout and timeout * _WAIT_FACTOR)
-            if not opened.done():
-                raise OpeningTimeoutError(timeout)
-            return opened.result()
-        finally:
-            opened.cancel()
-
-    def exchange(self, balancer: Balancer, method: str, headers: Mapping[str, Any]) -> Exchange:
-        """Pick the first instance for a request."""
-        key = b"" if self._hash_header is None else headers.get(self._hash_header, b"")
-        key = key.encode() if isinstance(key, str) else key
-        has_idempotency_key = bool(headers.get("Idempotency-Key"))
-        call = balancer._native.http_call(method, has_idempotency_key, key, self._attempts)
-        return Exchange(self.name, call)
-
-    def describe(self, error: Exception) -> str:
-        """Return the message for a request that has found no instance."""
-        return f'call failed service="{self.name}": {error}'
+        if opening.balancer is None:
+            ended = asyncio.wrap_future(opening.future)
+            try:
+                await asyncio.wait([ended], timeout=timeout and timeout * _WAIT_FACTOR)
+            finally:
+                ended.cancel()
+        return self._pick(opening.balancer or self._outcome(opening, timeout), method, headers)
 
     def close(self) -> None:
         """Stop following the service. A later request starts again."""
@@ -150,15 +161,37 @@ class Service:
         if client is not None:
             client.close()
 
+    def _outcome(self, opening: _Opening, timeout: float | None) -> Balancer:
+        if not opening.future.done():
+            cause = f"store has not listed the instances yet timeout={timeout}s"
+            raise NoInstanceError(self.name, cause, is_timeout=True)
+        try:
+            return opening.future.result()
+        except FolkmootError as error:
+            raise NoInstanceError(self.name, f"store has not listed the instances: {error}") from error
+
+    def _pick(self, balancer: Balancer, method: str, headers: Mapping[str, Any]) -> Exchange:
+        key = b"" if self._hash_header is None else headers.get(self._hash_header, b"")
+        key = key.encode() if isinstance(key, str) else key
+        has_idempotency_key = bool(headers.get("Idempotency-Key"))
+        try:
+            call = balancer._native.http_call(method, has_idempotency_key, key, self._attempts)
+        except FolkmootError as error:
+            raise NoInstanceError(self.name, error) from error
+        return Exchange(self.name, call)
+
     def _opening(self) -> _Opening:
         # A balancer doesn't survive a fork, and a lifecycle that starts again has a new client.
-        owner = os.getpid(), None if self._lifecycle is None else self._lifecycle.client
-        opening = self._opened
-        if opening is None or opening.has_failed or opening.owner != owner:
-            # Threads that get here together each read once. A lock could be held across a fork.
-            read = partial(_blocking(self._source()).balancer, self.name, **self._options)
-            opening = _Opening(owner, read)
-            self._opened = opening
+        try:
+            owner = os.getpid(), None if self._lifecycle is None else self._lifecycle.client
+            opening = self._opened
+            if opening is None or opening.has_failed or opening.owner != owner:
+                # Threads that get here together each read once. A lock could be held across a fork.
+                read = partial(_blocking(self._source()).balancer, self.name, **self._options)
+                opening = _Opening(owner, read)
+                self._opened = opening
+        except FolkmootError as error:
+            raise NoInstanceError(self.name, error) from error
         return opening
 
     def _source(self) -> AnyRegistry:
@@ -204,9 +237,10 @@ class Exchange:
             source = iter(chunks)
         while True:
             with self._producing():
-                chunk = next(source, None)
-            if chunk is None:
-                return
+                try:
+                    chunk = next(source)
+                except StopIteration:
+                    return
             yield chunk
 
     async def async_upload(self, chunks: AsyncIterable[bytes]) -> AsyncIterator[bytes]:
@@ -214,9 +248,10 @@ class Exchange:
         source = aiter(chunks)
         while True:
             with self._producing():
-                chunk = await anext(source, None)
-            if chunk is None:
-                return
+                try:
+                    chunk = await anext(source)
+                except StopAsyncIteration:
+                    return
             yield chunk
 
     def failed(self, failure: Failure) -> bool:

@@ -11,7 +11,6 @@ or TRACE, or if it has an ``Idempotency-Key`` header. A response is never retrie
 
 from __future__ import annotations
 
-import os
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Callable, Iterator
 from functools import lru_cache
@@ -19,8 +18,16 @@ from typing import Any, Generic, TypeVar
 
 import httpx
 
-from ._errors import FolkmootError
-from ._http import CONNECT_TIMEOUT, AnyLifecycle, AnyRegistry, Exchange, Failure, OpeningTimeoutError, Service
+from ._http import (
+    CONNECT_TIMEOUT,
+    AnyLifecycle,
+    AnyRegistry,
+    Exchange,
+    Failure,
+    NoInstanceError,
+    PerProcess,
+    Service,
+)
 
 __all__ = ["AsyncTransport", "Transport"]
 
@@ -72,6 +79,11 @@ def _connect_timeout(request: httpx.Request) -> float | None:
     return timeout
 
 
+def _connect_error(error: NoInstanceError) -> httpx.TransportError:
+    kind = httpx.ConnectTimeout if error.is_timeout else httpx.ConnectError
+    return kind(str(error))
+
+
 def _failure(error: BaseException) -> Failure:
     # The only part of a URL that can still be invalid is the host that the instance has registered.
     if isinstance(error, httpx.ConnectError | httpx.ConnectTimeout | httpx.InvalidURL):
@@ -96,9 +108,8 @@ class _Upload(httpx.SyncByteStream, httpx.AsyncByteStream):
     def __iter__(self) -> Iterator[bytes]:
         return self._exchange.upload(self._stream)
 
-    async def __aiter__(self) -> AsyncIterator[bytes]:
-        async for chunk in self._exchange.async_upload(self._stream):
-            yield chunk
+    def __aiter__(self) -> AsyncIterator[bytes]:
+        return self._exchange.async_upload(self._stream)
 
 
 class _Download(httpx.SyncByteStream, httpx.AsyncByteStream):
@@ -169,17 +180,11 @@ class _Transport(ABC, Generic[_Base]):
         if base is not None and not callable(base):
             raise TypeError(f"base must be a function that returns a transport, not {type(base).__name__}")
         self._service = Service(service, registry, lifecycle, attempts, hash_header, balancer)
-        self._make_base: Callable[[], _Base] = base or self._default_base
-        self._bases: dict[int, _Base] = {os.getpid(): self._make_base()}
-        """By process id, because a forked child must not use the connections of its parent."""
+        self._base: PerProcess[_Base] = PerProcess(base or self._default_base)
 
     @staticmethod
     @abstractmethod
     def _default_base() -> _Base: ...
-
-    def _base(self) -> _Base:
-        pid = os.getpid()
-        return self._bases.get(pid) or self._bases.setdefault(pid, self._make_base())
 
     def _check_host(self, request: httpx.Request) -> None:
         if request.url.host != self._service.host or request.url.port is not None:
@@ -220,17 +225,15 @@ class Transport(_Transport[httpx.BaseTransport], httpx.BaseTransport):
     def handle_request(self, request: httpx.Request) -> httpx.Response:
         """Send a request. Without a usable instance, raise ``httpx.ConnectError``."""
         self._check_host(request)
+        timeout = _connect_timeout(request)
         try:
-            balancer = self._service.balancer(_connect_timeout(request))
-            exchange = self._service.exchange(balancer, request.method, request.headers)
-        except OpeningTimeoutError as error:
-            raise httpx.ConnectTimeout(self._service.describe(error)) from None
-        except FolkmootError as error:
-            raise httpx.ConnectError(self._service.describe(error)) from error
+            exchange = self._service.exchange(request.method, request.headers, timeout)
+        except NoInstanceError as error:
+            raise _connect_error(error) from error.__cause__
 
         while True:
             try:
-                response = self._base().handle_request(self._attempt(exchange, request))
+                response = self._base.get().handle_request(self._attempt(exchange, request))
             except BaseException as error:
                 if not exchange.failed(_failure(error)):
                     _name_service(exchange, error)
@@ -241,7 +244,7 @@ class Transport(_Transport[httpx.BaseTransport], httpx.BaseTransport):
     def close(self) -> None:
         """Close the connections, and stop following the service."""
         self._service.close()
-        if (base := self._bases.pop(os.getpid(), None)) is not None:
+        if (base := self._base.pop()) is not None:
             base.close()
 
 
@@ -255,17 +258,15 @@ class AsyncTransport(_Transport[httpx.AsyncBaseTransport], httpx.AsyncBaseTransp
     async def handle_async_request(self, request: httpx.Request) -> httpx.Response:
         """Send a request. Without a usable instance, raise ``httpx.ConnectError``."""
         self._check_host(request)
+        timeout = _connect_timeout(request)
         try:
-            balancer = await self._service.async_balancer(_connect_timeout(request))
-            exchange = self._service.exchange(balancer, request.method, request.headers)
-        except OpeningTimeoutError as error:
-            raise httpx.ConnectTimeout(self._service.describe(error)) from None
-        except FolkmootError as error:
-            raise httpx.ConnectError(self._service.describe(error)) from error
+            exchange = await self._service.async_exchange(request.method, request.headers, timeout)
+        except NoInstanceError as error:
+            raise _connect_error(error) from error.__cause__
 
         while True:
             try:
-                response = await self._base().handle_async_request(self._attempt(exchange, request))
+                response = await self._base.get().handle_async_request(self._attempt(exchange, request))
             except BaseException as error:
                 if not exchange.failed(_failure(error)):
                     _name_service(exchange, error)
@@ -276,5 +277,5 @@ class AsyncTransport(_Transport[httpx.AsyncBaseTransport], httpx.AsyncBaseTransp
     async def aclose(self) -> None:
         """Close the connections, and stop following the service."""
         self._service.close()
-        if (base := self._bases.pop(os.getpid(), None)) is not None:
+        if (base := self._base.pop()) is not None:
             await base.aclose()

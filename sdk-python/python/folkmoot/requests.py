@@ -12,22 +12,29 @@ or TRACE, or if it has an ``Idempotency-Key`` header. A response is never retrie
 
 from __future__ import annotations
 
-import os
-from collections.abc import Callable, Generator, Iterable, Iterator
+from collections.abc import Callable, Generator, Iterator
 from contextvars import ContextVar
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any, NoReturn, TypeVar
 from urllib.parse import urlsplit
 
 import requests
 import urllib3
 from requests.adapters import DEFAULT_POOLSIZE, HTTPAdapter
-from urllib3.connection import HTTPConnection, HTTPSConnection
-from urllib3.exceptions import DecodeError, HTTPError, ReadTimeoutError
+from urllib3 import connection
+from urllib3.exceptions import DecodeError, HTTPError, ProtocolError, ReadTimeoutError
 
-from ._errors import FolkmootError
-from ._http import CONNECT_TIMEOUT, AnyLifecycle, AnyRegistry, Exchange, Failure, OpeningTimeoutError, Service
+from ._http import (
+    CONNECT_TIMEOUT,
+    AnyLifecycle,
+    AnyRegistry,
+    Exchange,
+    Failure,
+    NoInstanceError,
+    PerProcess,
+    Service,
+)
 
 __all__ = ["Adapter"]
 
@@ -50,7 +57,8 @@ _attempt: ContextVar[_Attempt] = ContextVar("attempt")
 """The running attempt. requests has no argument that would carry it to the connection."""
 
 
-class _Connection(HTTPConnection):
+# The connections and pools have the names of their bases, because urllib3 shows them in its errors.
+class HTTPConnection(connection.HTTPConnection):
     """Notes whether connecting has failed. The errors of a handshake look like those of a sent request."""
 
     def connect(self) -> None:
@@ -67,16 +75,20 @@ class _Connection(HTTPConnection):
             self.sock.settimeout(own_timeout)
 
 
-class _TlsConnection(_Connection, HTTPSConnection):
-    pass
+class HTTPSConnection(HTTPConnection, connection.HTTPSConnection):
+    """The same with TLS."""
 
 
-class _Pool(urllib3.HTTPConnectionPool):
-    ConnectionCls: Any = _Connection
+class HTTPConnectionPool(urllib3.HTTPConnectionPool):
+    """The connections to one instance."""
+
+    ConnectionCls: Any = HTTPConnection
 
 
-class _TlsPool(urllib3.HTTPSConnectionPool):
-    ConnectionCls: Any = _TlsConnection
+class HTTPSConnectionPool(urllib3.HTTPSConnectionPool):
+    """The same with TLS."""
+
+    ConnectionCls: Any = HTTPSConnection
 
 
 class _Instances(HTTPAdapter):
@@ -85,7 +97,7 @@ class _Instances(HTTPAdapter):
     def __init__(self, pool_maxsize: int) -> None:
         super().__init__(pool_connections=_POOLS_MAX, pool_maxsize=pool_maxsize)
         manager: Any = self.poolmanager
-        manager.pool_classes_by_scheme = {"http": _Pool, "https": _TlsPool}
+        manager.pool_classes_by_scheme = {"http": HTTPConnectionPool, "https": HTTPSConnectionPool}
 
     def build_connection_pool_key_attributes(self, request: Any, verify: Any, cert: Any = None) -> Any:
         attributes: Any = super().build_connection_pool_key_attributes(request, verify, cert)
@@ -101,6 +113,7 @@ class _Download(urllib3.HTTPResponse):
     """The body of a good response."""
 
     exchange: Exchange
+    _is_reading = False
 
     def read(self, *args: Any, **kwargs: Any) -> bytes:
         return self._observe(partial(super().read, *args, **kwargs))
@@ -114,11 +127,14 @@ class _Download(urllib3.HTTPResponse):
             yield chunk
 
     def close(self) -> None:
-        self.exchange.call.finish()
+        # urllib3 closes a chunked body that was cut, and only then raises the error.
+        if not self._is_reading:
+            self.exchange.call.finish()
         super().close()
 
     def _observe(self, read: Callable[[], _T]) -> _T:
         self.exchange.begin_read()
+        self._is_reading = True
         try:
             part = read()
         except DecodeError:
@@ -129,6 +145,8 @@ class _Download(urllib3.HTTPResponse):
             self.exchange.read_failed(failure, self.headers)
             error.args = (self.exchange.describe(error),)
             raise
+        finally:
+            self._is_reading = False
         self.exchange.end_read()
         if self.isclosed():
             self.exchange.call.finish()
@@ -139,9 +157,15 @@ def _failure(attempt: _Attempt, error: BaseException) -> Failure:
     # The only part of a URL that can still be invalid is the host that the instance has registered.
     if attempt.is_unsent or isinstance(error, requests.exceptions.InvalidURL):
         return "unsent"
-    if isinstance(error, requests.Timeout):
+    if isinstance(error, requests.Timeout) or _is_write_timeout(error):
         return "timeout"
     return "broken" if isinstance(error, requests.ConnectionError) else "caller"
+
+
+def _is_write_timeout(error: BaseException) -> bool:
+    """Recognize a timeout while sending, which requests reports as a broken connection."""
+    cause = error.__context__
+    return isinstance(cause, ProtocolError) and any(isinstance(one, TimeoutError) for one in cause.args)
 
 
 def _connect_timeout(timeout: Any) -> float | None:
@@ -161,10 +185,17 @@ def _chunks(body: Any) -> Iterator[bytes]:
         yield from body
 
 
-def _is_stream(body: object) -> bool:
+def _is_stream(body: Any) -> bool:
+    """Tell a file or an iterable from a body in memory, as urllib3 does."""
+    if body is None or isinstance(body, str):
+        return False
     if hasattr(body, "read"):
         return True
-    return isinstance(body, Iterable) and not isinstance(body, str | bytes | bytearray | memoryview)
+    try:
+        memoryview(body)
+    except TypeError:
+        return True
+    return False
 
 
 class Adapter(HTTPAdapter):
@@ -195,10 +226,12 @@ class Adapter(HTTPAdapter):
         :param balancer: further arguments of ``Registry.balancer``, such as ``policy`` and ``cache_dir``.
         """
         self._service = Service(service, registry, lifecycle, attempts, hash_header, balancer)
-        self._idle_max = pool_maxsize
-        self._instances: dict[int, _Instances] = {}
-        """By process id, because a forked child must not use the connections of its parent."""
+        self._instances = PerProcess(partial(_Instances, pool_maxsize))
         super().__init__(pool_maxsize=pool_maxsize)
+
+    def __getstate__(self) -> NoReturn:
+        """Refuse a copy. That of ``HTTPAdapter`` would lack the service."""
+        raise TypeError(f'cannot pickle or copy an adapter, mount a new one service="{self._service.name}"')
 
     def send(
         self,
@@ -215,15 +248,14 @@ class Adapter(HTTPAdapter):
             return super().send(request, stream, timeout, verify, cert, proxies)
 
         try:
-            balancer = self._service.balancer(_connect_timeout(timeout))
-            exchange = self._service.exchange(balancer, request.method or "", request.headers)
-        except OpeningTimeoutError as error:
-            raise requests.ConnectTimeout(self._service.describe(error), request=request) from None
-        except FolkmootError as error:
-            raise requests.ConnectionError(self._service.describe(error), request=request) from error
+            exchange = self._service.exchange(
+                request.method or "", request.headers, _connect_timeout(timeout)
+            )
+        except NoInstanceError as error:
+            kind = requests.ConnectTimeout if error.is_timeout else requests.ConnectionError
+            raise kind(str(error), request=request) from error.__cause__
 
-        pid = os.getpid()
-        instances = self._instances.get(pid) or self._instances.setdefault(pid, _Instances(self._idle_max))
+        instances = self._instances.get()
         copy = self._for_instances(exchange, request)
         while True:
             attempt = _Attempt(self._service.host, *exchange.target())
@@ -253,7 +285,7 @@ class Adapter(HTTPAdapter):
     def close(self) -> None:
         """Close the connections, and stop following the service."""
         self._service.close()
-        if (instances := self._instances.pop(os.getpid(), None)) is not None:
+        if (instances := self._instances.pop()) is not None:
             instances.close()
         super().close()
 

@@ -53,6 +53,10 @@ class Handler(BaseHTTPRequestHandler):
         self.wfile.write(b"HTTP/1.1 200 OK\r\nContent-Length: 100\r\n\r\nfirst")
         self.cut()
 
+    def cut_chunks(self) -> None:
+        self.wfile.write(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nfirst\r\n")
+        self.cut()
+
     def hang(self) -> None:
         # Returns when the caller closes the connection.
         self.rfile.read(1)

@@ -115,7 +115,7 @@ def test_lb_11_only_a_repeatable_request_is_sent_again_after_it_reached_an_insta
     with_each_client(scenario)
 
 
-@pytest.mark.parametrize("behaviour", ["unavailable", "cut_body"])
+@pytest.mark.parametrize("behaviour", ["unavailable", "cut_body", "cut_chunks"])
 def test_lb_12_a_bad_response_is_not_retried_and_five_eject_the_instance(with_each_client, behaviour):
     def scenario(caller):
         bad = caller.instance(behaviour)

@@ -1,13 +1,15 @@
 """What only the adapters for httpx and requests have: forks, lifecycles and their options."""
 
 import asyncio
+import copy
 import io
 import os
 import shutil
 import socket
 import subprocess
 import sys
-from contextlib import closing, suppress
+from array import array
+from contextlib import ExitStack, closing, suppress
 
 import folkmoot
 import folkmoot.httpx
@@ -128,11 +130,11 @@ def test_requests_that_give_up_early_still_reach_the_cache(world, tmp_path):
         with_httpx("cached", registry=client.registry(), cache_dir=tmp_path) as http,
     ):
         http.get("http://cached/")
-        copy = shutil.copytree(tmp_path, world.site.folder / "cache")
+        saved = shutil.copytree(tmp_path, world.site.folder / "cache")
     member.kill()
 
     with closing(folkmoot.sync.Client(member.endpoint, request_timeout=1)) as client:
-        transport = folkmoot.httpx.AsyncTransport("cached", registry=client.registry(), cache_dir=copy)
+        transport = folkmoot.httpx.AsyncTransport("cached", registry=client.registry(), cache_dir=saved)
 
         async def call():
             # Connections must not outlive their event loop.
@@ -164,6 +166,63 @@ def test_a_file_that_was_not_read_yet_goes_to_another_instance(world):
     assert [one.body for one in alive.received] == [content] * 2
 
 
+def test_a_body_arrives_as_in_a_direct_call(world):
+    backend = world.backend()
+    world.register("bodies", backend)
+    registry = world.client.registry()
+
+    async def chunks():
+        for chunk in b"a", None, b"b":
+            yield chunk
+
+    async def post():
+        async with httpx.AsyncClient(transport=folkmoot.httpx.AsyncTransport("bodies", registry=registry)) as http:
+            await http.post("http://bodies/", content=chunks())
+
+    asyncio.run(post())
+    with with_httpx("bodies", registry=registry) as http:
+        http.post("http://bodies/", content=iter([b"a", None, b"b"]))
+    with with_requests("bodies", registry=registry) as http:
+        http.post("http://bodies/", data=iter([b"a", None, b"b"]))
+        http.post("http://bodies/", data=array("B", b"ab"))
+
+    assert [one.body for one in backend.received] == [b"ab"] * 4
+
+
+def test_requests_does_not_retry_a_timeout_while_sending(world):
+    registry = world.client.registry()
+    beyond_buffers = bytes(64 * 1024 * 1024)
+
+    with ExitStack() as stack:
+        for _ in range(2):
+            port = stack.enter_context(socket.create_server((HOST, 0))).getsockname()[1]
+            stack.enter_context(registry.register("deaf", host=HOST, port=port, id=str(port), drain=0))
+        http = stack.enter_context(with_requests("deaf", registry=registry))
+        # Opens the balancer, so that the short timeout doesn't also limit the wait for the store.
+        with pytest.raises(requests.ReadTimeout):
+            http.get("http://deaf/", timeout=(None, 0.01))
+
+        with pytest.raises(requests.ConnectionError, match=r'tried=[^,]+ error=".*timed out'):
+            http.post("http://deaf/", data=beyond_buffers, headers={"Idempotency-Key": "1"}, timeout=0.1)
+
+
+def test_an_error_of_requests_has_the_usual_class_names(world):
+    dead = world.backend()
+    dead.kill()
+    world.register("dead", dead)
+
+    with (
+        with_requests("dead", registry=world.client.registry()) as http,
+        pytest.raises(requests.ConnectionError, match=r'error="HTTPConnectionPool\(.*\bHTTPConnection\b'),
+    ):
+        http.get("http://dead/")
+
+
+def test_a_copy_of_an_adapter_is_refused():
+    with pytest.raises(TypeError, match="mount a new one"):
+        copy.deepcopy(with_requests("inventory"))
+
+
 def test_a_transport_refuses_other_hosts(world):
     backend = world.backend()
     with with_httpx("named", registry=world.client.registry()) as http:
@@ -186,6 +245,13 @@ def test_a_transport_refuses_other_hosts(world):
 def test_a_bad_option_fails_before_the_first_request(make, options, message):
     with pytest.raises((TypeError, ValueError), match=message):
         make("inventory", **options)
+
+
+@pytest.mark.parametrize("adapter", [folkmoot.httpx.Transport, folkmoot.requests.Adapter])
+@pytest.mark.parametrize("service", ["http://inventory", "inventory:8080", "inventory/", "inventory "])
+def test_a_service_must_be_a_host_name(adapter, service):
+    with pytest.raises(ValueError, match="must be a name such as inventory"):
+        adapter(service)
 
 
 def test_the_package_imports_neither_library():
