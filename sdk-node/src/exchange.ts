@@ -55,6 +55,8 @@ class Upload {
   readonly #source: AsyncIterator<Uint8Array>
   readonly #kept: Promise<IteratorResult<Uint8Array>>[] | undefined
   #hasBegun = false
+  #hasCallEnded = false
+  #readers = 0
   #readMs = 0
   #readingSince: number | undefined
 
@@ -75,17 +77,34 @@ class Upload {
   async *chunks(): AsyncGenerator<Uint8Array> {
     this.#hasBegun = true
     this.#readMs = 0
-    for (let index = 0; ; index++) {
-      const next = this.#kept?.[index] ?? this.#source.next()
-      if (this.#kept) this.#kept[index] = next
+    this.#readers++
+    try {
+      for (let index = 0; ; index++) {
+        const next = this.#kept?.[index] ?? this.#source.next()
+        if (this.#kept) this.#kept[index] = next
 
-      this.#readingSince = performance.now()
-      const result = await next
-      this.#readMs = this.callerMs
-      this.#readingSince = undefined
-      if (result.done) return
-      yield result.value
+        this.#readingSince = performance.now()
+        const result = await next
+        this.#readMs = this.callerMs
+        this.#readingSince = undefined
+        if (result.done) return
+        yield result.value
+      }
+    } finally {
+      this.#readers--
+      this.#cancelIfUnused()
     }
+  }
+
+  /** Notes that no further attempt follows. */
+  end(): void {
+    this.#hasCallEnded = true
+    this.#cancelIfUnused()
+  }
+
+  /** Lets the caller's stream close its file. An attempt that still reads would take that for the body's end. */
+  #cancelIfUnused(): void {
+    if (this.#hasCallEnded && this.#readers === 0) this.#source.return?.().catch(() => {})
   }
 }
 
@@ -123,9 +142,10 @@ export class Exchange {
   }
 
   /** Fails a request that has found no instance. */
-  refuse(error: Error): void {
+  refuse(error: Error, context = ''): void {
     const cause = error instanceof Error ? error : new Error(`${error}`)
-    reject(this.handler, new CallError(`call failed service="${this.service}": ${cause.message}`, cause))
+    const message = `call failed service="${this.service}": ${context}${cause.message}`
+    reject(this.handler, new CallError(message, cause))
   }
 
   /** Makes an attempt at the call's current instance. */
@@ -217,6 +237,7 @@ class Attempt implements Observer {
   completed(): void {
     this.#hasEnded = true
     this.call.finish()
+    this.exchange.upload?.end()
   }
 
   failed(error: Error, isAborted: boolean, isPaused: boolean): Error | undefined {
@@ -239,6 +260,7 @@ class Attempt implements Observer {
       this.exchange.send(this.call)
       return undefined
     }
+    upload?.end()
     return isAborted ? error : new CallError(this.call.describe(service, error.message || `${error}`), error)
   }
 

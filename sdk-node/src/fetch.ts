@@ -44,6 +44,25 @@ export interface ServiceFetchOptions extends BalancerOptions {
   dispatcher?: object | undefined
 }
 
+/** The members of `RequestInit` in the Fetch standard. */
+const INIT_KEYS = [
+  'body',
+  'cache',
+  'credentials',
+  'duplex',
+  'headers',
+  'integrity',
+  'keepalive',
+  'method',
+  'mode',
+  'priority',
+  'redirect',
+  'referrer',
+  'referrerPolicy',
+  'signal',
+  'window',
+]
+
 const servers = new WeakMap<Response, ServedBy>()
 
 /** Returns the instance that has sent a response, or `undefined` if it came from another host. */
@@ -69,7 +88,7 @@ export function serviceFetch(
     const signal = init?.signal ?? (input instanceof Request ? input.signal : undefined)
     const route = new Route(named, signal, init?.dispatcher as Dispatcher | undefined)
     try {
-      const response = await send(input, { ...init, dispatcher: route as never })
+      const response = await send(input, withDispatcher(init, route))
       if (route.exchange) servers.set(response, route.exchange.servedBy)
       return response
     } catch (thrown) {
@@ -78,6 +97,19 @@ export function serviceFetch(
       throw new TypeError(`fetch failed: ${cause.message}`, { cause })
     }
   }
+}
+
+/** Copies the options of `fetch`. A spread alone would miss inherited ones, such as the method of a `Request`. */
+function withDispatcher(init: RequestInit | undefined, dispatcher: Dispatcher): RequestInit {
+  const copy: Record<string, unknown> = { ...init, dispatcher }
+  if (init === undefined || init === null) return copy
+  if (typeof init !== 'object') throw new TypeError(`init must be an object; got ${kind(init)}`)
+
+  for (const key of INIT_KEYS) {
+    const value = Reflect.get(init, key)
+    if (value !== undefined) copy[key] = value
+  }
+  return copy
 }
 
 interface Service {
@@ -107,7 +139,7 @@ class Services {
       throw new TypeError(`registry must be the result of client.registry(); got ${kind(registry)}`)
     }
     this.dispatcher = dispatcher as Dispatcher | undefined
-    if (this.dispatcher !== undefined) check.callable('dispatcher.dispatch', this.dispatcher.dispatch)
+    if (this.dispatcher !== undefined) check.callable('dispatcher.dispatch', this.dispatcher?.dispatch)
 
     this.attempts = check.maybe(attempts, (count) => check.whole('attempts', count, 1, 0xffff_ffff))
     this.hashHeader = check.maybe(hashHeader, (name) => check.text('hashHeader', name).toLowerCase())
@@ -163,9 +195,10 @@ class Route implements Dispatcher {
     const { attempts, hashHeader } = this.services
     const start = (balancer: Balancer) =>
       exchange.start(balancer, hashHeader && header(request, hashHeader), attempts)
+    const refuse = (error: Error) => exchange.refuse(error, 'store has not listed the instances: ')
 
     if (service.balancer) start(service.balancer)
-    else this.services.open(service).then(start, (error: Error) => exchange.refuse(error))
+    else this.services.open(service).then(start, refuse)
     return true
   }
 }
