@@ -1,6 +1,7 @@
 package servicetest
 
 import (
+	"flag"
 	"fmt"
 	"log/slog"
 	"net"
@@ -19,6 +20,8 @@ import (
 	"github.com/folkmoot/folkmoot/sdk-go/registry"
 )
 
+var backends = flag.Int("backends", 100, "number of backends in BenchmarkGRPCCall")
+
 func must(b *testing.B, err error) {
 	b.Helper()
 	if err != nil {
@@ -28,30 +31,26 @@ func must(b *testing.B, err error) {
 
 // BenchmarkGRPCCall makes unary calls to the same backends through the resolver, and through gRPC's round_robin.
 func BenchmarkGRPCCall(b *testing.B) {
-	for _, backends := range []int{100, 1000} {
-		b.Run(fmt.Sprint(backends), func(b *testing.B) {
-			endpoints := folkmoot.WithEndpoints(folkmoottest.New(b).Endpoint())
-			client, err := folkmoot.Connect(b.Context(), endpoints, folkmoot.WithLogger(slog.New(slog.DiscardHandler)))
-			must(b, err)
-			b.Cleanup(func() { client.Close() })
-			services := registry.New(client, namespace)
+	endpoints := folkmoot.WithEndpoints(folkmoottest.New(b).Endpoint())
+	client, err := folkmoot.Connect(b.Context(), endpoints, folkmoot.WithLogger(slog.New(slog.DiscardHandler)))
+	must(b, err)
+	b.Cleanup(func() { client.Close() })
+	services := registry.New(client, namespace)
 
-			var state resolver.State
-			for index := range backends {
-				listener, err := net.Listen("tcp", "127.0.0.1:0")
-				must(b, err)
-				b.Cleanup(serveGRPC(listener, respond("hello")))
-				_, err = services.Register(b.Context(), service, listener.Addr().String(), registry.WithID(fmt.Sprint(index)))
-				must(b, err)
-				state.Addresses = append(state.Addresses, resolver.Address{Addr: listener.Addr().String()})
-			}
-			fixed := manual.NewBuilderWithScheme("fixed")
-			fixed.InitialState(state)
-
-			b.Run("folkmoot", func(b *testing.B) { callAll(b, grpcresolver.New(services), backends) })
-			b.Run("round_robin", func(b *testing.B) { callAll(b, fixed, backends) })
-		})
+	var state resolver.State
+	for index := range *backends {
+		listener, err := net.Listen("tcp", "127.0.0.1:0")
+		must(b, err)
+		b.Cleanup(serveGRPC(listener, respond("hello")))
+		_, err = services.Register(b.Context(), service, listener.Addr().String(), registry.WithID(fmt.Sprint(index)))
+		must(b, err)
+		state.Addresses = append(state.Addresses, resolver.Address{Addr: listener.Addr().String()})
 	}
+	fixed := manual.NewBuilderWithScheme("fixed")
+	fixed.InitialState(state)
+
+	b.Run("folkmoot", func(b *testing.B) { callAll(b, grpcresolver.New(services), *backends) })
+	b.Run("round_robin", func(b *testing.B) { callAll(b, fixed, *backends) })
 }
 
 // callAll begins to measure when each backend has answered.

@@ -28,6 +28,7 @@ def ring_hash(bench: Bench) -> Times:
             client.put(f"services/default/{SERVICE}/{instance_id}", json.dumps({"Addr": address}))
         balancer = client.registry().balancer(SERVICE, "ring_hash")
         assert len(balancer.instances) == bench.size
+        assert balancer.pick(keys[0]).addr in addresses
         ours = fastest_pass(lambda key: balancer.pick(key).addr, keys)
 
     return Times(ours, fastest_pass(HashRing(addresses).get_node, keys))

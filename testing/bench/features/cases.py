@@ -14,14 +14,19 @@ import functools
 import os
 import random
 import socket
+import statistics
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
+from typing import TypeVar
 
 from harness import HOST, Member, Site, until
 
 FOLDER = Path(__file__).resolve().parent
+SAMPLES = 9
+
+_Result = TypeVar("_Result")
 
 
 @dataclass(frozen=True)
@@ -97,13 +102,16 @@ CASES: list[Case] = []
 
 
 def case(
-    feature: str, *, interface: str, size: int, unit: str, peer: str | None = None
+    feature: str, *, interface: str, size: int, unit: str, peer: str | None = None, name: str | None = None
 ) -> Callable[[Measure], Measure]:
-    """Adds a case, named `module.function`. It runs with the usual `size`, counted in `unit`, and ten times that."""
+    """Adds a case, named `module.function` by default.
+
+    It runs with the usual `size`, counted in `unit`, and ten times that.
+    """
 
     def add(measure: Measure) -> Measure:
-        name = f"{measure.__module__}.{measure.__name__}"
-        CASES.append(Case(name, feature, interface, peer, size, unit, measure))
+        own_name = f"{measure.__module__}.{name or measure.__name__}"
+        CASES.append(Case(own_name, feature, interface, peer, size, unit, measure))
         return measure
 
     return add
@@ -114,3 +122,19 @@ def timed(work: Callable[[], object]) -> float:
     began = time.perf_counter()
     work()
     return time.perf_counter() - began
+
+
+def median_time(work: Callable[[], _Result], is_right: Callable[[_Result], bool]) -> float:
+    """Returns the median seconds of several runs of `work`, and checks the result of each."""
+    seconds = []
+    for _ in range(SAMPLES):
+        began = time.perf_counter()
+        result = work()
+        seconds.append(time.perf_counter() - began)
+        assert is_right(result), repr(result)[:1000]
+    return statistics.median(seconds)
+
+
+def etcd_tool(name: str) -> Path:
+    """Returns etcdctl or etcdutl, from the folder that $ETCD_TOOLS names."""
+    return Path(os.environ["ETCD_TOOLS"]) / name

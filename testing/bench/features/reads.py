@@ -14,7 +14,7 @@ from harness import HOST
 PREFIX = "keys/"
 VALUE_BYTES = 100
 WRITERS = 64
-TRIES = 5
+TRIES = 3
 """The best of these counts, so that neither side pays for its connection or its compiler."""
 
 
@@ -93,6 +93,7 @@ def replay_in_python(bench: Bench) -> Times:
         with client.watch(folkmoot.Keys.prefix(PREFIX), from_revision=1) as watch:
             while left > 0:
                 left -= len(next(watch).events)
+        assert left == 0
 
     with folkmoot.sync.Client(endpoint) as client:
         ours = min(timed(replay) for _ in range(TRIES))

@@ -40,6 +40,7 @@ async def compare(bench: Bench) -> Times:
             releases = aiter(typed.watch())
             await anext(releases)
             ours = await latency(lambda value: config.set("item0", value), releases)
+            assert typed.current["item0"] == f"v{CHANGES - 1}"
 
         async with reader.watch("key") as puts:
             theirs = await latency(lambda value: writer.put("key", value), puts)

@@ -1,7 +1,7 @@
 """Times each feature beside a peer, at a usual size and ten times that, and prints one table.
 
 Each module of this folder has the cases of one subject; cases.py says how to add one. The peers' packages are in
-requirements.txt and package.json. Run it with `make suite NAME=bench.features ARGS=queues`.
+requirements.txt and package.json. Run it with `make suite NAME=bench.features ARGS=queues`, which installs them.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ import importlib
 import statistics
 import sys
 import tempfile
+import time
 import traceback
 from pathlib import Path
 
@@ -52,13 +53,14 @@ def main() -> int:
     add("words", nargs="*", metavar="NAME", help="run only the cases with one of these in their names")
     add("--list", action="store_true", help="print the names of the cases, and run none")
     add("--scales", type=int, nargs="+", default=SCALES, help="multiples of the usual size (default: 1 10)")
+    add("--size", type=int, help="run each case only at this size, as a quick check that it works")
     add("--rounds", type=int, default=3, help="measurements for each median (default: 3)")
     add("--seed", type=int, default=1, help="seed of the inputs (default: 1)")
     add("--out", type=Path, help="also write the table to this file")
     add("--work-dir", default="/var/tmp", help="parent of the data, on a real disk (default: /var/tmp)")
     args = parser.parse_args()
-    if min(args.rounds, *args.scales) < 1:
-        parser.error("--rounds and --scales must be at least 1")
+    if min(args.rounds, *args.scales) < 1 or (args.size is not None and args.size < 1):
+        parser.error("--rounds, --scales and --size must be at least 1")
 
     cases = find_cases(args.words)
     if args.list:
@@ -68,15 +70,15 @@ def main() -> int:
     exit_on_signals()
     rows = []
     for case in cases:
-        for scale in args.scales:
-            size = case.size * scale
+        for size in [args.size] if args.size else [case.size * scale for scale in args.scales]:
+            began = time.monotonic()
             try:
                 rows.append(Row(case, size, measure(case, size, args)))
             except Exception:
                 # The other cases take minutes, so one failure doesn't end the run.
                 traceback.print_exc()
                 rows.append(Row(case, size, None))
-            print(case.name, line(rows[-1]), file=sys.stderr)
+            print(case.name, line(rows[-1]), f"after {time.monotonic() - began:.0f} s", file=sys.stderr)
 
     print(table(rows), end="")
     if args.out:

@@ -1,7 +1,5 @@
 """The time from one new instance to the file that lists all services, beside consul-template on Consul."""
 
-import contextlib
-import http.client
 import json
 import os
 import statistics
@@ -10,6 +8,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from cases import Bench, Times, case
+from consul import Consul
 from harness import HANG_SECONDS, HOST, Failure, until
 
 OURS = "{% for name in services() %}{% for one in service(name) %}{{ one.addr }}\n{% endfor %}{% endfor %}"
@@ -62,29 +61,13 @@ def with_folkmoot(bench: Bench, changed: list[int]) -> float:
 
 
 def with_consul(bench: Bench, changed: list[int]) -> float:
-    http_port = bench.site.port()
-    ports = {"http": http_port, "server": bench.site.port(), "serf_lan": bench.site.port()}
-    settings = {
-        "ports": ports | {"serf_wan": -1, "dns": -1, "grpc": -1},
-        # consul-template keeps one request open for each service.
-        "limits": {"http_max_conns_per_client": 2 * bench.size + 100},
-        "disable_update_check": True,
-        "log_level": "warn",
-    }
-    (bench.site.folder / "consul.json").write_text(json.dumps(settings))
-    bench.serve(http_port, os.environ["CONSUL"], "agent", "-dev", "-bind", HOST, "-config-file", "consul.json")
+    consul = Consul(bench)
 
-    def register(service: str, port: int) -> bool:
-        instance = {"ID": f"{service}-{port}", "Service": service, "Port": port}
-        body = json.dumps({"Node": f"node-{service}", "Address": HOST, "Service": instance})
-        with contextlib.closing(http.client.HTTPConnection(HOST, http_port)) as connection:
-            connection.request("PUT", "/v1/catalog/register", body)
-            return connection.getresponse().status == http.client.OK
+    def register(service: str, port: int) -> None:
+        consul.register(f"node-{service}", service, HOST, port)
 
-    # Consul refuses writes until it has elected itself.
-    until(lambda: register("s0", 1))
     (bench.site.folder / "theirs.tpl").write_text(THEIRS)
-    command = [os.environ["CONSUL_TEMPLATE"], f"-consul-addr={HOST}:{http_port}", "-template=theirs.tpl:theirs"]
+    command = [os.environ["CONSUL_TEMPLATE"], f"-consul-addr={HOST}:{consul.http}", "-template=theirs.tpl:theirs"]
     return latency(bench, register, changed, bench.site.folder / "theirs", *command)
 
 

@@ -1,6 +1,7 @@
 // Fills a queue with the lines of a file, and prints the seconds in which the consumers empty it. See queues.py.
 
 import { readFileSync } from 'node:fs'
+import { load, sdk } from './packages.mjs'
 
 const QUEUE = 'mail'
 const PRODUCERS = 32
@@ -10,12 +11,9 @@ const values = readFileSync(file, 'utf8').split('\n')
 
 /** @typedef {{ send(value: string): Promise<unknown>, consume(handle: (value: string) => void): void }} Queue */
 
-/** The lints run without these packages, so their names are no literals of `import`. */
-const load = (/** @type {string} */ name) => import(name)
-
 /** @returns {Promise<Queue>} */
 async function folkmoot() {
-  const { Client } = await load('../../../../sdk-node/dist/index.mjs')
+  const { Client } = sdk()
   const client = await Client.connect(address)
   return {
     send: (value) => client.enqueue(QUEUE, value),
@@ -28,7 +26,7 @@ async function folkmoot() {
 
 /** @returns {Promise<Queue>} */
 async function bullmq() {
-  const { Queue, Worker } = await load('bullmq')
+  const { Queue, Worker } = load('bullmq')
   const [host, port] = address.split(':')
   const connection = { host, port: Number(port) }
   const queue = new Queue(QUEUE, { connection })

@@ -1,12 +1,13 @@
 // Prints the shortest time in which a client reads the keys of a prefix, or replays their events. See reads.py.
 
 import assert from 'node:assert/strict'
+import { load, sdk } from './packages.mjs'
 
 const [library, work, endpoint, start, size, tries] = process.argv.slice(2)
 const count = Number(size)
 
 async function folkmoot() {
-  const { Client, prefix } = await import('../../../../sdk-node/dist/index.mjs')
+  const { Client, prefix } = sdk()
   const client = await Client.connect(endpoint)
   return {
     read: async () => (await client.get(prefix(start))).kvs.length,
@@ -23,8 +24,7 @@ async function folkmoot() {
 }
 
 async function etcd3() {
-  // By its name, because the type check runs without this package.
-  const { Etcd3 } = await import(library)
+  const { Etcd3 } = load('etcd3')
   const client = new Etcd3({ hosts: endpoint, grpcOptions: { 'grpc.max_receive_message_length': -1 } })
   return {
     read: async () => (await client.getAll().prefix(start).exec()).kvs.length,

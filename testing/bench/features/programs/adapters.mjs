@@ -1,10 +1,10 @@
 // Prints the seconds for calls by name, and for direct calls: `node adapters.mjs ENDPOINT CALLS ORIGIN...`.
 
-import { createRequire } from 'node:module'
+import assert from 'node:assert/strict'
+import { load, sdk } from './packages.mjs'
 
-const fromSdk = createRequire(new URL('../../../sdk-node/package.json', import.meta.url))
-const { Client } = fromSdk('folkmoot')
-const { serviceFetch } = fromSdk('folkmoot/fetch')
+const { Client } = sdk()
+const { serviceFetch } = load('folkmoot/fetch')
 
 const [endpoint, calls, ...origins] = process.argv.slice(2)
 const client = await Client.connect(endpoint)
@@ -16,7 +16,7 @@ const byName = serviceFetch('inventory', { registry: client.registry() })
  */
 async function seconds(send, url) {
   const began = performance.now()
-  await (await send(url)).text()
+  assert.equal(await (await send(url)).text(), '[]')
   return (performance.now() - began) / 1000
 }
 
