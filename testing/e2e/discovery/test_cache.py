@@ -13,17 +13,20 @@ SINGLE_CHANGES = 30
 
 
 def put(stage, numbers, port):
+    """Returns the revision of the last change."""
+
     def request(number):
         value = json.dumps({"Addr": f"10.0.0.1:{port}"})
         return {"requestPut": {"key": b64(f"services/default/s{number // 10}/{number}"), "value": b64(value)}}
 
     for start in range(0, len(numbers), TRANSACTION_KEYS):
-        stage.store.call("kv/txn", success=[request(number) for number in numbers[start : start + TRANSACTION_KEYS]])
+        requests = [request(number) for number in numbers[start : start + TRANSACTION_KEYS]]
+        response = stage.store.call("kv/txn", success=requests)
+    return int(response["header"]["revision"])
 
 
-def written_once_saved(stage):
-    """Waits until the cache has the store's revision, and returns the bytes that the agent has written so far."""
-    revision = int(stage.store.call("maintenance/status")["header"]["revision"])
+def written_once_saved(stage, revision):
+    """Waits until the cache has this revision, and returns the bytes that the agent has written so far."""
 
     def is_saved(path):
         with path.open("rb") as file:
@@ -42,19 +45,17 @@ def bytes_for_a_change(folder, count):
     """Returns the cost of a single change, and the average over enough changes to replace the file several times."""
     folder.mkdir()
     with Stage(folder) as stage:
-        put(stage, range(count), 80)
+        revision = put(stage, range(count), 80)
         stage.start_agent("--max-memory-bytes=2GiB")
-        at_start = written_once_saved(stage)
+        at_start = written_once_saved(stage, revision)
         for number in range(SINGLE_CHANGES):
-            put(stage, [number], 81)
-            after_singles = written_once_saved(stage)
+            after_singles = written_once_saved(stage, put(stage, [number], 81))
 
         ports = range(82, 86)
         tenth = count // 10
         for port in ports:
             for start in range(0, count, tenth):
-                put(stage, range(start, start + tenth), port)
-                at_end = written_once_saved(stage)
+                at_end = written_once_saved(stage, put(stage, range(start, start + tenth), port))
         return (after_singles - at_start) // SINGLE_CHANGES, (at_end - after_singles) // (count * len(ports))
 
 
