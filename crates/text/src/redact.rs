@@ -20,8 +20,9 @@ const FORMS: [&str; 9] = [
     r"(?<before>[[:alnum:]]:)[^ \n/][^ \n]*(?<after>@(?:tcp|unix)\()",
     // An API token, whose name is not secret.
     r"(?<before>folkmoot_[[:alnum:].-]+_)[[:alnum:]]{20,}",
-    // A JWT, whose header begins with `{"`.
-    r"eyJ[[:word:]-]{8,}\.[[:word:].-]+",
+    // A JWT, whose header begins with `{"`. A host name is put in lower case, where only `alg`, `typ` or `kid` after
+    // that tells it from a word.
+    r"(?:eyJ[[:word:]-]{8}|eyj(?:hbgci|0exai|rawqi))[[:word:]-]*\.[[:word:].-]+",
     // A private key of age.
     r"(?<before>AGE-SECRET-KEY-1)[[:alnum:]]+",
     // A private key in PEM, also with escaped line ends.
@@ -48,7 +49,7 @@ const SETTING_FORMS: [&str; 6] = [
 ];
 
 /// Each of the [`FORMS`] has one of these. Most commands thus never compile the patterns.
-const MARKS: [&str; 10] = ["@", "?", "&", "word=", "WORD=", "wd=", "WD=", "folkmoot_", "eyJ", "KEY-"];
+const MARKS: [&str; 11] = ["@", "?", "&", "word=", "WORD=", "wd=", "WD=", "folkmoot_", "eyJ", "eyj", "KEY-"];
 
 static PATTERNS: LazyLock<[Regex; FORMS.len()]> =
     LazyLock::new(|| FORMS.map(|form| Regex::new(form).expect("the pattern is valid")));
@@ -111,6 +112,7 @@ mod tests {
             "token:pipeline folkmoot_token_expiry_timestamp_seconds",
             "https://id.example.com/auth?client_id=a&code_challenge=b&user_code=c",
             "expected AGE-SECRET-KEY-1...",
+            "honeyjar-backend.example.com",
         ] {
             assert_eq!(redact(text), text);
         }
@@ -175,6 +177,7 @@ mod tests {
                 format!("kim:{secret}@tcp(db:3306)/shop"),
                 format!("folkmoot_ci_{secret}"),
                 format!("eyJhbGciOiJ9.{secret}.{secret}"),
+                format!("eyjhbgcioij9.{secret}.{secret}"),
                 format!("AGE-SECRET-KEY-1{secret}"),
                 format!("-----BEGIN EC PRIVATE KEY-----\n{secret}\n{secret}\n"),
             ] {

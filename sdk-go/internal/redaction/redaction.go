@@ -30,7 +30,7 @@ var forms = []*regexp.Regexp{
 	regexp.MustCompile(`(?<before>(?:^|[ \n;"'(])(?i:password|pwd)=)(?:'[^'\n]*'|[^ \n;"']+)`),
 	regexp.MustCompile(`(?<before>[[:alnum:]]:)[^ \n/][^ \n]*(?<after>@(?:tcp|unix)\()`),
 	regexp.MustCompile(`(?<before>folkmoot_[[:alnum:].-]+_)[[:alnum:]]{20,}`),
-	regexp.MustCompile(`eyJ[\w-]{8,}\.[\w.-]+`),
+	regexp.MustCompile(`(?:eyJ[\w-]{8}|eyj(?:hbgci|0exai|rawqi))[\w-]*\.[\w.-]+`),
 	regexp.MustCompile(`(?<before>AGE-SECRET-KEY-1)[[:alnum:]]+`),
 	regexp.MustCompile(`(?<before>BEGIN [A-Z ]*PRIVATE KEY-----)[[:alnum:][:space:]+/=\\]{20,}`),
 	regexp.MustCompile(`(?<before>[[:alnum:]]:)[^ \n/][^ \n]*(?<after>@(?:[\w.-]+|\[[[:xdigit:]:]+\]):[0-9])`),

@@ -177,6 +177,7 @@ fn the_vectors_of_redaction_are_current() {
         "app:hunter2@[::1]:5432",
         "folkmoot_ci_hunter2hunter2hunter2hunter2",
         "eyJhbGciOiJ9.hunter2.hunter2",
+        "eyjhbgcioij9.hunter2.hunter2 honeyjar-backend.example.com",
         "AGE-SECRET-KEY-1HUNTER2",
         "-----BEGIN EC PRIVATE KEY-----\nhunter2hunter2hunter2\n-----END",
         "first-vector-second é about a \"quoted\" vector",

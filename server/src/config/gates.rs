@@ -74,6 +74,11 @@ impl FeatureGates {
     /// # Errors
     /// Returns etcd's error message for an unknown gate or an invalid value.
     pub fn parse(text: &str) -> Result<Self, String> {
+        // etcd's messages repeat pieces of the text, in which a credential is no longer recognized.
+        if folkmoot_text::redact(text) != text {
+            return Err("expected Name=true or Name=false, not a credential".into());
+        }
+
         let mut named = BTreeMap::new();
         for part in text.split(',').filter(|part| !part.is_empty()) {
             let Some((name, value)) = part.split_once('=') else {

@@ -40,7 +40,8 @@ Examples:
 
 impl InstanceArgs {
     pub(super) async fn run(self, context: &Context) -> Result<()> {
-        let InstanceCommand::Show { mut id } = self.command;
+        let InstanceCommand::Show { id: given } = self.command;
+        let mut id = given.clone();
         let store = context.store().await?.namespace(&self.key_prefix);
         let scope = Scope::of(&store).await?;
         let deadline = || Instant::now() + context.connect.command_timeout;
@@ -61,7 +62,7 @@ impl InstanceArgs {
             } else {
                 "instance not found, but the search was incomplete"
             };
-            return Err(Failure::new(format!("{text}; id={id:?}{}", store.environment_field())));
+            return Err(Failure::new(format!("{text}; id={given:?}{}", store.environment_field())));
         }
         if let Some(other) =
             activity.registrations.iter().find(|entry| entry.instance != id && !entry.has_generated_id())

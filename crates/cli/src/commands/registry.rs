@@ -220,7 +220,7 @@ pub(super) fn attribute(text: &str) -> std::result::Result<(String, String), Str
 
 fn named_port(text: &str) -> std::result::Result<(String, u16), String> {
     let (name, port) = attribute(text).map_err(|_| "expected a name and a port, such as metrics=9090")?;
-    let port = port.parse().map_err(|_| format!("expected a port from 1 to 65535, not {port:?}"))?;
+    let port = port.parse().map_err(|_| "expected a port from 1 to 65535 after the name")?;
     Ok((name, port))
 }
 

@@ -67,6 +67,7 @@ pub fn log_warnings() {
 
 /// Prints a prompt to standard error, so that standard output holds only results. etcdctl uses standard output.
 pub fn prompt(text: &str) -> io::Result<()> {
+    let text = folkmoot_text::redact(text);
     if conventions().prompts_on_stdout {
         io::stdout().write_all(text.as_bytes())?;
         return io::stdout().flush();

@@ -4,6 +4,7 @@ use folkmoot_client::ClientActivity;
 use folkmoot_diagnosis::{Advice, MemberReport, Verdict};
 use folkmoot_oncall::problems::{Problem, ProblemKind};
 use folkmoot_proto::etcdserverpb::{BackupStatus, SnapshotTransfer, StatusResponse};
+use folkmoot_text::{redact, redact_key};
 use serde_json::{Value, json as value};
 
 use super::Report;
@@ -61,7 +62,7 @@ impl Report {
             lines.push("\nNot checked, because of --no-hash: whether all members have the same data.".into());
         }
 
-        lines.extend(self.problem_lines());
+        lines.extend(self.problem_lines().iter().map(|line| redact(line).into_owned()));
 
         let (hints, problems): (Vec<_>, Vec<_>) = self.advice.iter().partition(|advice| advice.is_hint());
         for (title, all) in [("Hints", hints), ("Needs attention", problems)] {
@@ -330,14 +331,16 @@ fn member_document(member: &MemberReport, last_index: u64, snapshot: Option<&Sna
     document
 }
 
-/// Escapes a key or prefix as for `folkmoot txn` input, but without the surrounding quotes.
+/// Escapes a key or prefix as for `folkmoot txn` input, but without the surrounding quotes. People pass the report on,
+/// so a credential in it is masked.
 fn name(key: &[u8]) -> String {
     let quoted = quote(key);
-    quoted[1..quoted.len() - 1].to_owned()
+    redact_key(&quoted[1..quoted.len() - 1]).into_owned()
 }
 
 fn short_name(key: &[u8]) -> String {
-    let name = name(key);
+    // Once it's cut, a credential may no longer be recognized.
+    let name = redact(&name(key)).into_owned();
     match name.char_indices().nth(KEY_CHARS_MAX) {
         Some((at, _)) => format!("{}…", &name[..at]),
         None => name,
