@@ -651,6 +651,6 @@ mod tests {
         assert_eq!(attribute("a=b=c"), Ok(("a".into(), "b=c".into())));
         attribute("=b").expect_err("has no name");
         assert_eq!(named_port("http=80"), Ok(("http".into(), 80)));
-        assert!(named_port("http=65536").expect_err("is not a port").contains("65536"));
+        assert!(named_port("http=65536").expect_err("is not a port").contains("1 to 65535"));
     }
 }
