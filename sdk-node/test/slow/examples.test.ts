@@ -11,6 +11,8 @@ import { Store, until } from '../support.js'
 import { request } from './http.js'
 
 const LIMIT = { timeout: 120_000 }
+/** Loading a framework can take long while other suites use the processors. */
+const START_MS = 60_000
 
 /** Starts a store with the configuration that the examples need. */
 async function setUp(t: TestContext) {
@@ -47,7 +49,7 @@ for (const example of ['fastify.mjs', 'express.mjs', 'nest.mjs']) {
     const { client, run, instances } = await setUp(t)
     const { child, exited, errors } = run(example)
 
-    const { addr } = await until('the registration', async () => (await instances())[0])
+    const { addr } = await until('the registration', async () => (await instances())[0], START_MS)
     const url = `http://${addr}`
     assert.equal((await request(url)).body, 'hello')
     await client.config('catalog').set('greeting', 'hi')
