@@ -39,7 +39,8 @@ def line(row: Row) -> str:
     ratio = NOTHING
     if row.times and row.times.peer is not None:
         theirs = duration(row.times.peer)
-        ratio = figure(row.times.ours / row.times.peer)
+        quotient = row.times.ours / row.times.peer
+        ratio = f"{quotient:.2f}" if 0.1 <= quotient < 10 else figure(quotient)
         if row.times.ours > row.times.peer:
             ratio = f"**{ratio}**"
 
