@@ -117,8 +117,8 @@ pub fn restore_from(
     create(config, changes, input, |options, rewrite| {
         let mut warnings = source.warnings.clone();
         let is_archive = source.header.is_some();
-        if is_archive {
-            folkmoot_storage::restore::restore(&source.file, &config.data_dir, options, rewrite)?;
+        if let Some(checked) = &source.archive {
+            folkmoot_storage::restore::restore(&source.file, checked, &config.data_dir, options, rewrite)?;
         } else {
             warnings.extend(import(&source, &config.data_dir, options, rewrite, follow)?);
         }

@@ -9,7 +9,7 @@ use folkmoot_core::auth::rows::{end_logins, is_auth_row};
 use folkmoot_core::env::{Engine as _, Family, MemoryEngine, WriteBatch};
 use folkmoot_core::mvcc::builder::KeyCounter;
 use folkmoot_core::node::is_restored_row;
-use folkmoot_storage::archive::{self, ArchiveHeader};
+use folkmoot_storage::archive::{self, ArchiveHeader, ArchiveSummary};
 use folkmoot_storage::etcd::{self, Import};
 use folkmoot_storage::{DataDir, StorageError};
 
@@ -29,6 +29,8 @@ const V2_SEARCH_BYTES: u64 = 1 << 20;
 #[derive(Debug)]
 pub struct Source {
     pub(super) file: File,
+    /// What the check of an archive has found; `None` for etcd's format.
+    pub(super) archive: Option<ArchiveSummary>,
     /// The header of an archive; `None` for etcd's format.
     pub header: Option<ArchiveHeader>,
     /// Revision of the store.
@@ -116,6 +118,7 @@ impl Source {
         Ok(Self {
             provenance,
             file,
+            archive: None,
             header: None,
             revision: import.revision(),
             key_count: import.key_count(),
@@ -162,6 +165,7 @@ impl Source {
         Ok(Self {
             provenance,
             file,
+            archive: Some(summary),
             header: Some(summary.header),
             revision: summary.header.revision,
             key_count: keys.count,

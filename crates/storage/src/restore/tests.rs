@@ -6,8 +6,8 @@ use folkmoot_core::env::{Engine, Family, MemoryEngine, ScanStep, WriteBatch};
 use folkmoot_core::types::{ClusterId, MemberId};
 
 use super::*;
-use crate::archive::RestoreRow;
 use crate::archive::tests::{archive_of, fill, small_archive};
+use crate::archive::{RestoreRow, verify_archive};
 use crate::data_dir::tests::snapshot;
 use crate::data_dir::{DataDir, DirIdentity};
 use crate::engine::rocks::RocksEngine;
@@ -51,6 +51,35 @@ fn rewrite(row: RestoreRow<'_>, batch: &mut WriteBatch) -> Result<(), String> {
         RestoreRow::End => batch.put(Family::Sys, b"member/2", b"new"),
     }
     Ok(())
+}
+
+/// Checks the archive and restores it, as the server does.
+fn restore(
+    file: &File,
+    target: &Path,
+    options: RestoreOptions,
+    rewrite: &mut Rewrite<'_>,
+) -> Result<ArchiveSummary, StorageError> {
+    let checked = verify_archive(file)?;
+    super::restore(file, &checked, target, options, rewrite).map(|()| checked)
+}
+
+#[test]
+fn an_archive_that_has_changed_since_its_check_leaves_no_member() {
+    let dir = tempfile::tempdir().expect("temp dir");
+    let source = MemoryEngine::new();
+    fill(&source, 10);
+    let (_, checked) = archive_of(&source);
+    fill(&source, 20);
+    let path = dir.path().join("backup");
+    fs::write(&path, archive_of(&source).0).expect("write");
+
+    let file = File::open(&path).expect("open");
+    let error = super::restore(&file, &checked, &dir.path().join("data"), new_start(), &mut rewrite)
+        .expect_err("has other rows");
+
+    assert!(error.to_string().contains("file changed"), "{error}");
+    assert_eq!(names(dir.path()), ["backup"]);
 }
 
 fn names(dir: &Path) -> Vec<String> {
@@ -138,12 +167,13 @@ fn a_failed_restore_leaves_nothing() {
     let file = dir.path().join("backup");
     let target = dir.path().join("data");
     let bytes = small_archive();
+    let checked = verify_archive(&bytes[..]).expect("is valid");
 
     let mut damaged = bytes.clone();
     damaged[700] ^= 1;
     for broken in [&damaged[..], &bytes[..bytes.len() - 512], b""] {
         fs::write(&file, broken).expect("write");
-        let error = restore(&std::fs::File::open(&file).unwrap(), &target, new_start(), &mut rewrite)
+        let error = super::restore(&File::open(&file).unwrap(), &checked, &target, new_start(), &mut rewrite)
             .expect_err("damaged");
         assert!(matches!(error, StorageError::Archive { .. }), "{error}");
         assert_eq!(names(dir.path()), ["backup"]);
