@@ -22,6 +22,8 @@ use crate::wire::{ResponseStream, status};
 
 /// Bytes per message of a snapshot stream, as in etcd.
 const BLOB_BYTES: usize = 32 * 1024;
+/// Bytes per read of the copy. Each read changes threads twice, which takes longer than sending a message.
+const READ_BYTES: usize = 16 * BLOB_BYTES;
 const WRITE_BUFFER_BYTES: usize = 1 << 20;
 
 /// The file format of a snapshot.
@@ -82,7 +84,7 @@ pub async fn stream(
     tracing::info!("total-bytes" = total_bytes, "sending database snapshot to client");
 
     let copy = node.budgets().copies.finished(file, permit);
-    let parts = Parts { node: node.clone(), copy, offset: 0, total_bytes, sha256 };
+    let parts = Parts { node: node.clone(), copy, unsent: Bytes::new(), offset: 0, total_bytes, sha256 };
     Ok(Box::pin(try_unfold(Some(parts), |parts| async move {
         let Some(parts) = parts else { return Ok(None) };
         parts.next().await.map(Some)
@@ -135,6 +137,8 @@ fn archive(
 struct Parts {
     node: NodeHandle,
     copy: Arc<StoreCopy>,
+    /// The bytes from `offset` that have been read.
+    unsent: Bytes,
     offset: u64,
     total_bytes: u64,
     sha256: [u8; 32],
@@ -160,20 +164,27 @@ impl Parts {
             return Ok((message(Bytes::copy_from_slice(&self.sha256), 0), None));
         }
 
-        let length = usize::try_from(left).map_or(BLOB_BYTES, |left| left.min(BLOB_BYTES));
+        if self.unsent.is_empty() {
+            self.unsent = self.read(left).await?;
+        }
+        let blob = self.unsent.split_to(self.unsent.len().min(BLOB_BYTES));
+        self.offset += blob.len() as u64;
+        let left = self.total_bytes - self.offset;
+        Ok((message(blob, left), Some(self)))
+    }
+
+    /// Reads the next of the `left` bytes.
+    async fn read(&self, left: u64) -> Result<Bytes, Status> {
+        let length = usize::try_from(left).map_or(READ_BYTES, |left| left.min(READ_BYTES));
         // The file was written just before, so it is mostly in the page cache.
         let copy = Arc::clone(&self.copy);
         let offset = self.offset;
-        let Some(blob) = in_background(WorkLength::Short, move || copy.read(offset, length)).await else {
+        let Some(read) = in_background(WorkLength::Short, move || copy.read(offset, length)).await else {
             return Err(Status::aborted(
                 "folkmoot: snapshot aborted, the client stopped reading while other calls waited; retry",
             ));
         };
-        let blob =
-            blob.map_err(|error| Status::internal(format!("folkmoot: cannot read the snapshot: {error}")))?;
-
-        self.offset += length as u64;
-        let left = self.total_bytes - self.offset;
-        Ok((message(blob.into(), left), Some(self)))
+        read.map(Bytes::from)
+            .map_err(|error| Status::internal(format!("folkmoot: cannot read the snapshot: {error}")))
     }
 }
