@@ -13,6 +13,8 @@ import output
 from processes import Result, execute
 from suites import STAGES, TARGET
 
+# An idle suite gets almost no CPU while others compute, which takes long with empty caches.
+IDLE_TIMEOUT_FACTOR = 2
 # These describe the call of make that started the runner, and would confuse a make that a suite starts.
 CALLER_VARIABLES = {"MAKEFLAGS", "MAKEOVERRIDES", "MFLAGS", "NAME", "TIER", "ARGS", "LIST", "TIMEOUT", "LANES"}
 
@@ -99,6 +101,8 @@ class Run:
             environment.setdefault("FOLKMOOT", str(TARGET / "package/folkmoot"))
         script = f"SUITE=$0; source testing/suites.sh; {suite.command}"
         priority = ["nice", "-n", "19"] if is_idle else []
+        if is_idle and timeout:
+            timeout *= IDLE_TIMEOUT_FACTOR
         command = [*priority, "bash", "-eu", "-o", "pipefail", "-c", script, suite.name, *arguments]
 
         path = Path(os.devnull) if is_live else self.logs / f"{suite.name}.log"
