@@ -85,10 +85,11 @@ export function serviceFetch(
   const send = globalThis.fetch
 
   return async (input, init) => {
-    const signal = init?.signal ?? (input instanceof Request ? input.signal : undefined)
-    const route = new Route(named, signal, init?.dispatcher as Dispatcher | undefined)
+    const copy = copyInit(input, init)
+    const { signal = input instanceof Request ? input.signal : null } = copy
+    const route = new Route(named, signal ?? undefined, init?.dispatcher as Dispatcher | undefined)
     try {
-      const response = await send(input, withDispatcher(init, route))
+      const response = await send(input, Object.assign(copy, { dispatcher: route }))
       if (route.exchange) servers.set(response, route.exchange.servedBy)
       return response
     } catch (thrown) {
@@ -100,14 +101,20 @@ export function serviceFetch(
 }
 
 /** Copies the options of `fetch`. A spread alone would miss inherited ones, such as the method of a `Request`. */
-function withDispatcher(init: RequestInit | undefined, dispatcher: Dispatcher): RequestInit {
-  const copy: Record<string, unknown> = { ...init, dispatcher }
-  if (init === undefined || init === null) return copy
-  if (typeof init !== 'object') throw new TypeError(`init must be an object; got ${kind(init)}`)
+function copyInit(input: unknown, init: RequestInit | undefined): RequestInit {
+  const copy: Record<string, unknown> = { ...init }
+  if (init !== undefined && init !== null) {
+    if (typeof init !== 'object') throw new TypeError(`init must be an object; got ${kind(init)}`)
+    for (const key of INIT_KEYS) {
+      const value = Reflect.get(init, key)
+      if (value !== undefined) copy[key] = value
+    }
+  }
 
-  for (const key of INIT_KEYS) {
-    const value = Reflect.get(init, key)
-    if (value !== undefined) copy[key] = value
+  // Any option resets the referrer of a `Request`, and so would our dispatcher.
+  if (input instanceof Request && INIT_KEYS.every((key) => copy[key] === undefined)) {
+    copy.referrer = input.referrer
+    copy.referrerPolicy = input.referrerPolicy
   }
   return copy
 }

@@ -62,6 +62,17 @@ test('inherited options count, such as those of a Request', async (t) => {
   await assert.rejects(call('http://inventory/', 'POST' as never), /init must be an object/)
 })
 
+test('a Request keeps its referrer, and a null signal detaches its own', async (t) => {
+  const call = await serve(t, (request, response) => response.end(`${request.headers.referer}`))
+  const referrer = 'http://shop.example/cart'
+  const request = (signal: AbortSignal | null) =>
+    new Request('http://inventory/', { referrer, referrerPolicy: 'unsafe-url', signal })
+
+  assert.equal(await (await call(request(null))).text(), referrer)
+  assert.equal(await (await call(request(AbortSignal.abort()), { signal: null })).text(), 'undefined')
+  await assert.rejects(call(request(AbortSignal.abort())), { name: 'AbortError' })
+})
+
 test('an upload is cancelled once an instance has refused it', async (t) => {
   const call = await serve(t, (_request, response) => response.writeHead(413).end())
   let isCancelled = false
