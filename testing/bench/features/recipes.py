@@ -12,8 +12,11 @@ the outcome, and prints the seconds:
 - jobs: SIZE jobs run each second. The median time from a tick until the last job has started.
 
 A peer is missing where its client has no such recipe, or no fair one. The suite `bench.go` has Go's free lock.
+
+$BENCH_CLASSPATH has the Java SDK, jetcd and their dependencies. $BENCH_RECIPES_RUST names the built program in Rust.
 """
 
+import os
 import sys
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
@@ -22,13 +25,16 @@ import inputs
 from cases import FOLDER, Bench, Times, case
 from harness import ROOT
 
-PROGRAMS: dict[str, list[object]] = {
-    "Python": [sys.executable, FOLDER / "programs/recipes.py"],
-    "Node": ["node", FOLDER / "programs/recipes.mjs"],
-    "Go": ["go", "run", "-C", ROOT / "sdk-go", "./internal/bench"],
+PROGRAMS: dict[str, Callable[[], list[object]]] = {
+    "Python": lambda: [sys.executable, FOLDER / "programs/recipes.py"],
+    "Node": lambda: ["node", FOLDER / "programs/recipes.mjs"],
+    "Go": lambda: ["go", "run", "-C", ROOT / "sdk-go", "./internal/bench"],
+    "Java": lambda: ["java", "-cp", os.environ["BENCH_CLASSPATH"], FOLDER / "programs/Recipes.java"],
+    "Rust": lambda: [os.environ["BENCH_RECIPES_RUST"]],
 }
-ETCD_CLIENTS = {"Python": "aetcd", "Node": "etcd3", "Go": "clientv3"}
-ALONE = dict.fromkeys(PROGRAMS)
+"""Each case builds its command when it runs, so that it needs only its own variables."""
+ALONE: dict[str, str | None] = dict.fromkeys(PROGRAMS)
+ETCD_CLIENTS = ALONE | {"Python": "aetcd", "Node": "etcd3", "Go": "clientv3", "Java": "jetcd"}
 
 
 @dataclass(frozen=True)
@@ -42,30 +48,35 @@ class Workload:
     prepare: Callable[[Bench], None] = lambda _: None
 
 
+def without_go(peers: Mapping[str, str | None]) -> dict[str, str | None]:
+    return {language: peer for language, peer in peers.items() if language != "Go"}
+
+
 def register(bench: Bench) -> None:
     inputs.register_all(bench, inputs.one_service(bench))
 
 
 WORKLOADS = [
-    Workload("free_lock", "Take and release a free lock", 50, "times", {"Python": "aetcd", "Node": "etcd3"}),
-    Workload("lock_queue", "Hand a lock through its queue", 30, "waiters", ALONE | {"Go": "clientv3"}),
+    Workload("free_lock", "Take and release a free lock", 50, "times", without_go(ETCD_CLIENTS)),
+    Workload("lock_queue", "Hand a lock through its queue", 30, "waiters", ALONE | {"Go": "clientv3", "Java": "jetcd"}),
     Workload("election", "Hand leadership to each candidate", 10, "candidates", {**ETCD_CLIENTS, "Python": None}),
     Workload("register", "Register instances", 50, "instances", ETCD_CLIENTS),
     Workload("subscribe", "Open a subscription", 500, "instances", ETCD_CLIENTS, register),
     Workload("balancer", "Open a balancer", 500, "instances", ALONE, register),
     Workload("change", "A new instance reaches a subscription", 500, "instances", ETCD_CLIENTS, register),
-    Workload("publish", "Publish a release", 10, "items", {"Python": None, "Node": None}),
+    Workload("publish", "Publish a release", 10, "items", without_go(ALONE)),
     Workload("open_config", "Open a configuration", 100, "items", ALONE, inputs.publish_all),
     Workload("jobs", "Start all jobs of a tick", 20, "jobs", ALONE),
 ]
 
 
 def add_case(workload: Workload, language: str, peer: str | None) -> None:
-    program, *arguments = PROGRAMS[language]
     name = f"{workload.name}_{language.lower()}"
 
     @case(workload.feature, interface=language, peer=peer, size=workload.size, unit=workload.unit, name=name)
     def measure(bench: Bench) -> Times:
+        program, *arguments = PROGRAMS[language]()
+
         def seconds(library: str) -> float:
             words = [library, workload.name, bench.member.endpoint, bench.size, bench.seed]
             return float(bench.site.run(*arguments, *words, program=program).splitlines()[0])
