@@ -12,6 +12,7 @@ pub(crate) mod file;
 pub(crate) mod spares;
 
 use std::collections::{HashMap, HashSet, VecDeque};
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -177,6 +178,8 @@ enum ConnectionEvent {
         status: Option<Status>,
         login_error: Option<Error>,
     },
+    /// The login after the end of the stream was refused, and is waiting for another password.
+    LoginRefused(Error),
     /// The client has found the member silent.
     Silent,
     /// Another member has renewed this lease.
@@ -498,7 +501,15 @@ impl Stream {
             };
             let login_error = match &status {
                 Some(status) if connections.needs_login(status, &token) => {
-                    log_in_again(connections, token).await
+                    let mut login = pin!(log_in_again(connections.clone(), token));
+                    tokio::select! {
+                        error = &mut login => error,
+                        // The wait for another password may outlast the lease of a revoked token (S-18).
+                        refusal = connections.until_login_is_refused() => {
+                            report(ConnectionEvent::LoginRefused(refusal));
+                            login.await
+                        }
+                    }
                 }
                 _ => None,
             };
@@ -560,14 +571,18 @@ impl Stream {
                     entry.due = entry.due.min(BootInstant::now() + HURRY_INTERVAL);
                 }
             }
+            ConnectionEvent::LoginRefused(error) => self.note_refusal(None, Some(&error)),
             ConnectionEvent::Down { status, login_error } => {
-                if let Some(reason) = refusal_of(status.as_ref(), login_error.as_ref()) {
-                    self.entries
-                        .values()
-                        .for_each(|entry| entry.deadline.refused(&reason, BootInstant::now()));
-                }
+                self.note_refusal(status.as_ref(), login_error.as_ref());
                 self.on_down(index, status);
             }
+        }
+    }
+
+    /// Tells the leases why their keepalives fail, if that is a matter of credentials or permissions.
+    fn note_refusal(&self, status: Option<&Status>, login_error: Option<&Error>) {
+        if let Some(reason) = refusal_of(status, login_error) {
+            self.entries.values().for_each(|entry| entry.deadline.refused(&reason, BootInstant::now()));
         }
     }
 

@@ -76,6 +76,12 @@ impl Connections {
         self.token.current()
     }
 
+    /// Returns the reason as soon as a member has refused the token in the password file or from the password command.
+    /// [`Self::renew_token`] returns it only after it has waited for another.
+    pub async fn until_login_is_refused(&self) -> Error {
+        self.token.until_refused().await
+    }
+
     /// Returns whether a call was sent without a token even though the client has credentials. The member then
     /// authorizes the call as the user named in the client certificate, so a denied call may succeed after a login.
     pub(super) fn lacks_login(&self, used: &UsedToken) -> bool {
@@ -167,6 +173,7 @@ impl Connections {
                     continue;
                 }
                 Attempt::RefusedToken { password, error } if awaits_rotation => {
+                    self.token.refused(error.clone());
                     rotation.refused(password, classified(error).with_kind(ErrorKind::Unavailable))
                 }
                 Attempt::RefusedToken { password, error } | Attempt::WrongPassword { password, error } => {

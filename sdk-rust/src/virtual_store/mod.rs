@@ -233,6 +233,7 @@ async fn serve(
     let mut changes = with_store(|store| store.changes.subscribe());
     let mut input = BytesMut::new();
     let mut watches = Vec::new();
+    let is_keepalive = method == "LeaseKeepAlive";
     let (status, message) = 'call: loop {
         tokio::select! {
             biased;
@@ -241,7 +242,7 @@ async fn serve(
                 body.flow_control().release_capacity(data.len()).ok()?;
                 input.put(data);
             }
-            _ = changes.changed(), if !watches.is_empty() => {}
+            _ = changes.changed(), if !watches.is_empty() || is_keepalive => {}
         }
         // Requests wait until the fault ends, which `changes` also reports.
         while matches!(fault(), Some(Fault::Stall | Fault::Pause | Fault::Partition)) {
@@ -265,7 +266,7 @@ async fn serve(
             }
         }
 
-        if !watches.is_empty()
+        if (!watches.is_empty() || is_keepalive)
             && let Err(status) = users::check_login(token)
         {
             break status;

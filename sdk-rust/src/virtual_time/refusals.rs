@@ -165,6 +165,31 @@ fn c_17_a_revoked_token_slows_all_requests_and_a_new_one_works_at_once() {
 }
 
 #[test]
+fn s_18_a_session_is_lost_10_s_after_a_revocation_however_long_logins_wait() {
+    for request_timeout in [5 * SECOND, 20 * SECOND, MINUTE] {
+        for watch_count in 0..2 {
+            run(request_timeout, async |_| {
+                store::enable_auth();
+                let client = connect(request_timeout);
+                let session = client.session().ttl(60 * MINUTE).open().await.unwrap();
+                let mut watchers = Vec::new();
+                for _ in 0..watch_count {
+                    watchers.push(client.watch("k").open().await.unwrap());
+                }
+                sleep(SECOND).await;
+
+                let start = Instant::now();
+                tokio::spawn(outage(Fault::LateToken, 5 * MINUTE));
+                let error = session.lost().await;
+
+                assert_eq!(start.elapsed().as_secs(), 10, "{request_timeout:?} {watch_count}");
+                assert!(error.message().contains("revoked"), "{error}");
+            });
+        }
+    }
+}
+
+#[test]
 fn w_7_a_member_that_refuses_all_watches_is_not_silent() {
     run_as_user(async |client| {
         let _watcher = client.watch("k").open().await.unwrap();
