@@ -365,19 +365,12 @@ impl Batches {
     /// Takes up to `batches_max` batches, and stops early when they have filled a chunk.
     pub fn take(stream: &bridge::WatchStream, batches_max: u32) -> Self {
         let mut chunks = Chunks::default();
-        let mut error = None;
-        for _ in 0..batches_max {
-            match stream.take() {
-                Ok(Some(batch)) => chunks.push_batch(&batch),
-                end => {
-                    error = end.err().as_ref().map(text);
-                    break;
-                }
-            }
-            if chunks.has_full_chunk() {
-                break;
-            }
-        }
-        Self { chunks: chunks.finish(), error }
+        let mut count = 0;
+        let end = stream.take_while(|batch| {
+            chunks.push_batch(&batch);
+            count += 1;
+            count < batches_max && !chunks.has_full_chunk()
+        });
+        Self { chunks: chunks.finish(), error: end.err().as_ref().map(text) }
     }
 }

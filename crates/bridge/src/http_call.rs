@@ -10,7 +10,7 @@ pub use folkmoot_client::recipes::registry::http_call::{
 use parking_lot::Mutex as Lock;
 
 use crate::error::BridgeError;
-use crate::ffi_guard::{OwnedByProcess, Result, ffi_call};
+use crate::ffi_guard::{OwnedByProcess, Result, without_panic};
 use crate::registry::Balancer;
 
 /// Where an attempt goes. It's smaller than an `Instance`, because each request converts one.
@@ -33,7 +33,7 @@ impl Balancer {
     /// Picks the instance for the first attempt. Fails with `NO_INSTANCES` if no instance is available.
     pub fn http_call(&self, request: HttpRequest) -> Result<HttpCall, BridgeError> {
         let balancer = self.0.get()?;
-        ffi_call(|| {
+        without_panic(|| {
             let call = recipe::HttpCall::start(balancer, request)?;
             Ok(HttpCall(Arc::new(OwnedByProcess::new(Lock::new(call)))))
         })
@@ -64,13 +64,13 @@ impl HttpCall {
         can_resend: bool,
     ) -> Result<bool, BridgeError> {
         let call = self.0.get()?;
-        ffi_call(|| Ok(call.lock().failed(failure.parse()?, caller_time, can_resend)))
+        without_panic(|| Ok(call.lock().failed(failure.parse()?, caller_time, can_resend)))
     }
 
     /// Notes the start of the response. Returns whether the result depends on its body.
     pub fn responded(&self, status: u16) -> Result<bool, BridgeError> {
         let call = self.0.get()?;
-        ffi_call(|| Ok(call.lock().responded(status)))
+        without_panic(|| Ok(call.lock().responded(status)))
     }
 
     /// Ends a call whose response is incomplete.
@@ -81,7 +81,7 @@ impl HttpCall {
         body: &HttpBody,
     ) -> Result<(), BridgeError> {
         let call = self.0.get()?;
-        ffi_call(|| {
+        without_panic(|| {
             call.lock().body_failed(failure.parse()?, caller_time, body);
             Ok(())
         })
@@ -90,7 +90,7 @@ impl HttpCall {
     /// Ends the call. It has no effect on one that has ended, or in a forked child that closes its parent's response.
     pub fn finish(&self) -> Result<(), BridgeError> {
         let Ok(call) = self.0.get() else { return Ok(()) };
-        ffi_call(|| {
+        without_panic(|| {
             call.lock().finish();
             Ok(())
         })

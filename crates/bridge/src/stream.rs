@@ -115,22 +115,36 @@ impl<S: Source> Cell<S> {
 
     /// Returns the next item without waiting; `None` if there is none yet, or after the end.
     pub fn take(&self) -> Result<Option<S::Item>> {
+        let mut taken = None;
+        self.take_while(|item| {
+            taken = Some(item);
+            false
+        })?;
+        Ok(taken)
+    }
+
+    /// Passes the items that have arrived to `wants_more`, until it returns `false`.
+    pub fn take_while(&self, mut wants_more: impl FnMut(S::Item) -> bool) -> Result<()> {
         let shared = self.0.get()?;
         ffi_call(|| {
             if shared.stopped.load(Ordering::Acquire) {
                 shared.finish();
-                return Ok(None);
+                return Ok(());
             }
 
             // If the lock is taken, a caller of `ready` is still waiting for the source, and there is no item.
-            let Ok(mut state) = shared.state.try_lock() else { return Ok(None) };
-            if S::QUICK && state.slot.is_none() {
-                let pulled = state.source.as_mut().and_then(|source| source.pull().now_or_never());
-                if let Some(item) = pulled {
-                    state.put(item);
+            let Ok(mut state) = shared.state.try_lock() else { return Ok(()) };
+            loop {
+                if S::QUICK && state.slot.is_none() {
+                    let pulled = state.source.as_mut().and_then(|source| source.pull().now_or_never());
+                    if let Some(item) = pulled {
+                        state.put(item);
+                    }
+                }
+                if !state.slot.take().transpose()?.is_some_and(&mut wants_more) {
+                    return Ok(());
                 }
             }
-            state.slot.take().transpose()
         })
     }
 

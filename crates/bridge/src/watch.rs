@@ -28,6 +28,14 @@ stream! {
     WatchStream(Batches) -> sdk::WatchBatch
 }
 
+impl WatchStream {
+    /// Passes the batches that have arrived to `wants_more`, until it returns `false`. For a backlog, that is cheaper
+    /// than one [`Self::take`] for each.
+    pub fn take_while(&self, wants_more: impl FnMut(sdk::WatchBatch) -> bool) -> Result<(), BridgeError> {
+        self.0.take_while(wants_more)
+    }
+}
+
 impl Client {
     /// Starts a watch. It delivers all changes made after this call has returned.
     ///
