@@ -117,14 +117,14 @@ type object = map[string]any
 
 // parseJSON returns nil for JSON that is invalid or exceeds the limits.
 func parseJSON(data []byte) any {
-	if len(data) > recordBytesMax || hasTooManyParts(data) || !utf8.Valid(data) || !json.Valid(data) {
+	if len(data) > recordBytesMax || hasTooManyParts(data) || !utf8.Valid(data) {
 		return nil
 	}
 
 	decoder := json.NewDecoder(bytes.NewReader(data))
 	decoder.UseNumber()
 	var value any
-	if decoder.Decode(&value) != nil {
+	if decoder.Decode(&value) != nil || len(bytes.TrimLeft(data[decoder.InputOffset():], " \t\r\n")) > 0 {
 		return nil
 	}
 	return value

@@ -18,6 +18,13 @@ func readIn(namespace, key, value string) *Instance {
 	return l.read(&mvccpb.KeyValue{Key: []byte(l.prefix + key), Value: []byte(value), Lease: 0x77})
 }
 
+func TestR7_OnlyWhitespaceMayFollowARecord(t *testing.T) {
+	for rest, isValid := range map[string]bool{"": true, " \t\r\n": true, "}": false, " {}": false, "\f": false} {
+		expect(t, decodeRecord([]byte(fullRecord+rest)) != nil, isValid)
+	}
+	expect(t, decodeRecord([]byte(fullRecord[:len(fullRecord)-1])) == nil, true)
+}
+
 func TestR7_ADamagedFieldChangesNoOtherField(t *testing.T) {
 	intact := as[object](as[object](parseJSON([]byte(fullRecord)))["Metadata"])
 	expect(t, len(intact), 13)
