@@ -1,6 +1,7 @@
 """Saving and restoring a snapshot, beside etcd with its own tools. Each store saves and restores its own format."""
 
 import random
+import shutil
 
 from cases import Bench, Times, case, etcd_tool, timed
 from folkmoot.sync import Client
@@ -9,6 +10,8 @@ from inputs import put_all
 
 VALUE_BYTES = 5_000
 KEYS_PER_MB = 1_000_000 // VALUE_BYTES
+TRIES = 3
+"""The best of these counts, so that neither side pays for compactions after the filling, or for untouched memory."""
 
 
 def save(bench: Bench, member: Member, program: object) -> float:
@@ -18,10 +21,13 @@ def save(bench: Bench, member: Member, program: object) -> float:
     put_all(member.endpoint, ((key, values.randbytes(VALUE_BYTES)) for key in keys))
 
     file = bench.site.folder / f"{member.name}.db"
-    seconds = timed(lambda: member.run("snapshot", "save", file, program=program))
-    assert file.stat().st_size >= bench.size * 1_000_000
+    seconds = []
+    for _ in range(TRIES):
+        file.unlink(missing_ok=True)
+        seconds.append(timed(lambda: member.run("snapshot", "save", file, program=program)))
+        assert file.stat().st_size >= bench.size * 1_000_000
     member.kill()
-    return seconds
+    return min(seconds)
 
 
 def restore(bench: Bench, source: Member, program: object) -> float:
@@ -34,6 +40,7 @@ def restore(bench: Bench, source: Member, program: object) -> float:
     with Client(member.start().endpoint) as client:
         assert client.get_prefix("keys/", limit=1).count == bench.size * KEYS_PER_MB
     member.kill()
+    shutil.rmtree(member.data_dir)
     return seconds
 
 
@@ -45,4 +52,6 @@ def saving(bench: Bench) -> Times:
 @case("Restore a snapshot", interface="command line", peer="etcdutl", size=50, unit="MB")
 def restoring(bench: Bench) -> Times:
     saving(bench)
-    return Times(restore(bench, bench.member, bench.site.folkmoot), restore(bench, bench.etcd, etcd_tool("etcdutl")))
+    ours = min(restore(bench, bench.member, bench.site.folkmoot) for _ in range(TRIES))
+    theirs = min(restore(bench, bench.etcd, etcd_tool("etcdutl")) for _ in range(TRIES))
+    return Times(ours, theirs)

@@ -55,7 +55,7 @@ public class Recipes {
     static final String RECORD = "{\"Addr\": \"" + ADDRESS + "\"}";
     static final int SAMPLES = 9;
     static final int TICKS = 3;
-    static final int WARM_UP_SECONDS = 10;
+    static final int WARM_UP_SECONDS = 5;
     static final int HANG_SECONDS = 60;
     /** Outlasts a round, because nothing renews the peer's leases. */
     static final int TTL = 600;
