@@ -133,6 +133,7 @@ nav:
       - Consul's keys, sessions and locks: reference/consul-keys.md
       - Performance: reference/performance.md
       - Latency against other stores: reference/latency.md
+      - Speed of each feature: reference/feature-speed.md
       - Stability: reference/stability.md
       - Security policy: ../SECURITY.md
       - Changelog: ../CHANGELOG.md

@@ -18,7 +18,7 @@ from pathlib import Path
 sys.path.append(str(Path(__file__).resolve().parent / "../../harness/python"))
 from cases import CASES, FOLDER, Bench, Case, Times
 from harness import Site, exit_on_signals
-from table import Row, line, table
+from table import Row, line, page, table
 
 SCALES = (1, 10)
 
@@ -56,7 +56,7 @@ def main() -> int:
     add("--size", type=int, help="run each case only at this size, as a quick check that it works")
     add("--rounds", type=int, default=3, help="measurements for each median (default: 3)")
     add("--seed", type=int, default=1, help="seed of the inputs (default: 1)")
-    add("--out", type=Path, help="also write the table to this file")
+    add("--out", type=Path, help="also write the table to this file, as the page of the manual")
     add("--work-dir", default="/var/tmp", help="parent of the data, on a real disk (default: /var/tmp)")
     args = parser.parse_args()
     if min(args.rounds, *args.scales) < 1 or (args.size is not None and args.size < 1):
@@ -82,7 +82,7 @@ def main() -> int:
 
     print(table(rows), end="")
     if args.out:
-        args.out.write_text(table(rows))
+        args.out.write_text(page(rows, args.rounds))
     return 0 if all(row.times for row in rows) else 1
 
 

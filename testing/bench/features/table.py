@@ -1,11 +1,16 @@
-"""Formats the results as one Markdown table."""
+"""Formats the results as one Markdown table, and as the page that has it."""
 
 from __future__ import annotations
 
+import os
+import platform
+import re
+import time
 from collections.abc import Sequence
 from dataclasses import dataclass
+from pathlib import Path
 
-from cases import Case, Times
+from cases import FOLDER, Case, Times
 
 HEADINGS = ("feature", "interface", "size", "Folkmoot", "peer", "peer's time", "ratio")
 ALIGNMENTS = ("---", "---", "--:", "--:", "---", "--:", "--:")
@@ -56,3 +61,15 @@ def joined(cells: Sequence[str]) -> str:
 
 def table(rows: Sequence[Row]) -> str:
     return "\n".join([joined(HEADINGS), joined(ALIGNMENTS), *map(line, rows), "", LEGEND, ""])
+
+
+def page(rows: Sequence[Row], rounds: int) -> str:
+    models = re.findall(r"model name\s*: (.*)", Path("/proc/cpuinfo").read_text())
+    template = (FOLDER / "page.md.in").read_text()
+    return template.format(
+        date=time.strftime("%Y-%m-%d"),
+        processors=f"{os.cpu_count()} of {next(iter(models), platform.machine())}",
+        system=f"{platform.system()} {platform.release()}",
+        rounds=rounds,
+        table=table(rows).rstrip(),
+    )
