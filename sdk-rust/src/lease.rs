@@ -11,7 +11,6 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::kv::Header;
 use crate::lease_deadline::REVOKED_LEASE_TTL;
 use crate::lease_keeper::calls::{GrantedBy, keep_alive_once, revoke, send_revoke, stub, until_login_ends};
-use crate::logins::TOKEN_LOGIN;
 use crate::messages::Messages;
 use crate::runtime;
 use crate::transport::status::{self, Fault};
@@ -227,11 +226,8 @@ impl Client {
     /// holds the lease.
     #[doc(hidden)]
     pub async fn until_renewal_is_due(&self, pause: Duration) {
-        let has_api_token = |connections: &Connections| {
-            connections.options.credentials.as_ref().is_some_and(|(user, _)| user == TOKEN_LOGIN)
-        };
         match self.connections() {
-            Ok(connections) if pause > TOKEN_PAUSE_MAX && has_api_token(&connections) => {
+            Ok(connections) if pause > TOKEN_PAUSE_MAX && connections.has_api_token() => {
                 let _ = tokio::time::timeout(TOKEN_PAUSE_MAX, until_login_ends(&connections)).await;
             }
             _ => tokio::time::sleep(pause).await,

@@ -76,8 +76,8 @@ const MARGIN_MIN: Duration = Duration::from_millis(200);
 const MARGIN_DIVISOR: u32 = 50;
 /// A session is suspended if its keepalive stream is down for longer.
 const DOWN_MAX: Duration = Duration::from_secs(1);
-/// Part of the store's refusal of a revoked API token.
-const TOKEN_REVOKED: &str = "the API token is unknown or revoked";
+/// Explains a loss until a new login has a result.
+const TOKEN_LOGIN_ENDED: &str = "the store has ended the login, check whether the API token was revoked";
 /// The store ends a longer lease this long after the revocation of its API token.
 pub(crate) const REVOKED_LEASE_TTL: Duration = Duration::from_secs(15);
 /// What is left of that time once the client has found out, with a margin.
@@ -168,14 +168,18 @@ impl LeaseDeadline {
         self.tick(now);
     }
 
-    /// Records why the store has refused the keepalive stream, which explains an expiry. A revoked API token also
-    /// brings the deadline forward, until the next acknowledgement (S-18).
-    pub fn refused(&self, reason: &str, now: BootInstant) {
-        if reason.contains(TOKEN_REVOKED) && self.ttl > REVOKED_LEASE_TTL {
+    /// Records why the store has refused the keepalive stream, which explains an expiry.
+    pub fn refused(&self, reason: &str) {
+        *self.refusal.lock() = Some(reason.to_owned());
+    }
+
+    /// Brings the deadline forward until the next acknowledgement, because the API token may be revoked (S-18).
+    pub fn token_login_ended(&self, now: BootInstant) {
+        if self.ttl > REVOKED_LEASE_TTL {
             let mut times = self.times.lock();
             times.deadline = times.deadline.min(now + AFTER_REVOCATION);
         }
-        *self.refusal.lock() = Some(reason.to_owned());
+        self.refusal.lock().get_or_insert_with(|| TOKEN_LOGIN_ENDED.to_owned());
     }
 
     /// Records that the keepalive stream has ended.
@@ -352,11 +356,11 @@ mod tests {
     #[test]
     fn s_18_only_a_revoked_token_shortens_a_long_deadline_and_only_until_the_next_acknowledgement() {
         let long = LeaseDeadline::new(7, Duration::from_secs(100), at(0));
-        long.refused("permission denied", at(1_000));
+        long.refused("permission denied");
         assert_eq!(long.instant(), at(98_000));
 
-        long.refused(TOKEN_REVOKED, at(2_000));
-        long.refused(TOKEN_REVOKED, at(3_000));
+        long.token_login_ended(at(2_000));
+        long.token_login_ended(at(3_000));
         assert_eq!(long.instant(), at(12_000));
 
         long.acknowledged(at(4_000), 100, at(4_100));

@@ -171,7 +171,7 @@ func (m *fakeMember) Authenticate(ctx context.Context, request *pb.AuthenticateR
 	}
 	if request.Password != *m.cluster.password.Load() {
 		if request.Name == "token" {
-			return nil, status.Error(codes.Unauthenticated, "folkmoot: authentication failed: "+tokenRevoked)
+			return nil, status.Error(codes.Unauthenticated, "folkmoot: authentication failed: the API token is unknown or revoked")
 		}
 		return nil, rpctypes.ErrGRPCAuthFailed
 	}

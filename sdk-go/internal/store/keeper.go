@@ -60,6 +60,8 @@ type leaseGroup struct {
 	connectAt        time.Time
 	hurryUntil       time.Time
 	renewedElsewhere chan *keptLease
+	// tokenLoginEnded belongs to the current stream.
+	tokenLoginEnded chan struct{}
 }
 
 type keptLease struct {
@@ -137,6 +139,10 @@ func (g *leaseGroup) run(ctx context.Context) {
 		select {
 		case response := <-responses:
 			g.onResponse(response)
+		case <-g.tokenLoginEnded:
+			for _, lease := range g.leases {
+				lease.tokenLoginEnded()
+			}
 		case failed := <-ended:
 			// A keepalive binds its lease even if the response is lost with the connection.
 			if g.isBound && failed.fault == unanswered {
@@ -191,8 +197,9 @@ func (g *leaseGroup) updateLeases(mayEnd bool) bool {
 const ownLeasesHeader = "folkmoot-own-leases"
 
 // openKeepalives opens a stream for leases that this client has granted.
-func (s *Store) openKeepalives(ctx context.Context, m *member, isBound bool) *stream[pb.LeaseKeepAliveResponse] {
-	kind := streamKind{method: pb.Lease_LeaseKeepAlive_FullMethodName, isBound: isBound, bytesMax: keepaliveBytesMax}
+func (s *Store) openKeepalives(ctx context.Context, m *member, kind streamKind) *stream[pb.LeaseKeepAliveResponse] {
+	kind.method = pb.Lease_LeaseKeepAlive_FullMethodName
+	kind.bytesMax = keepaliveBytesMax
 	kind.headers = []string{ownLeasesHeader, "true"}
 	return openStream[pb.LeaseKeepAliveResponse](ctx, s, m, kind)
 }
@@ -203,7 +210,8 @@ func (g *leaseGroup) connect(ctx context.Context) {
 	}
 	// A member has granted the lease, and the pool never becomes empty again.
 	m, _ := g.store.pool.pick(g.avoid)
-	g.stream = g.store.openKeepalives(ctx, m, g.isBound)
+	g.tokenLoginEnded = make(chan struct{})
+	g.stream = g.store.openKeepalives(ctx, m, streamKind{isBound: g.isBound, tokenLoginEnded: g.tokenLoginEnded})
 
 	// Keepalives may have been lost with the last stream.
 	for _, lease := range g.leases {
@@ -297,7 +305,7 @@ func (g *leaseGroup) fallBack(ctx context.Context, lease *keptLease) {
 
 // keepAliveOnce sends one keepalive on a stream of its own. The TTL is not positive if the lease is gone.
 func (s *Store) keepAliveOnce(ctx context.Context, m *member, lease clientv3.LeaseID) (ttl time.Duration, isAnswered bool) {
-	single := s.openKeepalives(ctx, m, false)
+	single := s.openKeepalives(ctx, m, streamKind{})
 	defer single.close()
 	single.send(&pb.LeaseKeepAliveRequest{ID: int64(lease)})
 

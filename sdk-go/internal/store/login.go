@@ -16,6 +16,8 @@ import (
 )
 
 const (
+	// tokenLogin is the name under which an API token logs in.
+	tokenLogin = "token"
 	// renewalsMax limits the logins of one call. Each change of the users can invalidate the new token too.
 	renewalsMax = 5
 	// These limit the pause before a wrong password is sent again. Members block an address after ten wrong passwords
@@ -77,6 +79,11 @@ func (l *login) waited() time.Duration {
 // afterPause returns the end of a pause that grows with the wait.
 func (l *login) afterPause() time.Time {
 	return time.Now().Add(min(max(l.waited(), refusedPauseMin), refusedPauseMax))
+}
+
+// hasAPIToken reports whether the client logs in with an API token, by itself or through a caller's etcd client.
+func (s *Store) hasAPIToken() bool {
+	return s.options.User == tokenLogin || (s.options.Etcd != nil && s.options.Etcd.Username == tokenLogin)
 }
 
 // needsLogin reports whether a login may fix a failure. Without a token, the member has checked the client certificate.

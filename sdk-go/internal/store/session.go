@@ -29,9 +29,8 @@ const (
 	marginMin     = 200 * time.Millisecond
 	// downMax is the time without a keepalive stream that suspends a session.
 	downMax = time.Second
-	// tokenRevoked is part of the store's refusal of a revoked API token. The store ends a longer lease revokedLeaseTTL
-	// after the revocation, of which afterRevocation is safely left once the client has found out.
-	tokenRevoked    = "the API token is unknown or revoked"
+	// The store ends a longer lease revokedLeaseTTL after the revocation of its API token, of which afterRevocation is
+	// safely left once the client has found out.
 	revokedLeaseTTL = 15 * time.Second
 	afterRevocation = 10 * time.Second
 )
@@ -315,7 +314,7 @@ func (s *Session) acknowledged(sent instant, ttl time.Duration) {
 }
 
 // noteRefusal records the end of the keepalive stream if that is a matter of credentials or permissions. It explains an
-// expiry. A revoked API token also brings the deadline forward, until the next acknowledgement (S-18).
+// expiry.
 func (s *Session) noteRefusal(failed *failure) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -327,9 +326,16 @@ func (s *Session) noteRefusal(failed *failure) {
 	case failed.err.Code == PermissionDenied:
 		s.refusal = "permission denied, the user must have permission to write each key of its leases"
 	}
-	if strings.Contains(s.refusal, tokenRevoked) && s.ttl > revokedLeaseTTL {
+}
+
+// tokenLoginEnded brings the deadline forward until the next acknowledgement, because the API token may be revoked (S-18).
+func (s *Session) tokenLoginEnded() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.ttl > revokedLeaseTTL {
 		s.validFor = min(s.validFor, s.renewed.age()+afterRevocation)
 	}
+	s.refusal = cmp.Or(s.refusal, "the store has ended the login, check whether the API token was revoked")
 }
 
 // streamDown records that the keepalive stream has ended.

@@ -24,6 +24,9 @@ type streamKind struct {
 	bytesMax int
 	// headers holds further names and values, in pairs.
 	headers []string
+	// tokenLoginEnded, if set, receives a value when the store ends the login of an API token. The end of the stream
+	// follows after the next login, which can take any time.
+	tokenLoginEnded chan<- struct{}
 }
 
 // stream is a bidirectional call at one member. No method blocks, so its owner can keep deadlines.
@@ -63,6 +66,12 @@ func openStream[Response any](ctx context.Context, s *Store, m *member, kind str
 
 	s.Go(func(storeCtx context.Context) {
 		failed := st.run(s, kind)
+		if failed.fault == badToken && kind.tokenLoginEnded != nil && s.hasAPIToken() {
+			select {
+			case kind.tokenLoginEnded <- struct{}{}:
+			case <-st.ctx.Done():
+			}
+		}
 		switch {
 		case context.Cause(st.ctx) == errLeft:
 			// The link says goodbye, so no grace begins (S-14).

@@ -5,6 +5,7 @@ import (
 	"os"
 	"path/filepath"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -202,6 +203,23 @@ func TestS18_OnlyARevokedTokenEndsALongSessionBeforeItsTTL(t *testing.T) {
 			equal(t, session.Check() != nil, isLost)
 		})
 	}
+}
+
+func TestS18_ASlowPasswordDoesNotDelayTheLossOfASession(t *testing.T) {
+	var delay atomic.Int64
+	password := func(ctx context.Context) (string, error) { return "first", Sleep(ctx, time.Duration(delay.Load())) }
+	withCluster(t, 1, Options{User: "token", Password: password}, func(t *testing.T, c *fakeCluster) {
+		c.password.Store(new("first"))
+		session := must(c.OpenSession(t.Context(), SessionOptions{TTL: time.Hour}))
+
+		delay.Store(int64(time.Minute))
+		c.password.Store(new("second"))
+		c.members[0].stop()
+		c.members[0].start()
+		time.Sleep(revokedLeaseTTL - time.Second)
+
+		equal(t, CodeOf(session.Check()), SessionLost)
+	})
 }
 
 func TestS18_ALongLeaseWithoutASessionIsRenewedBeforeARevocationCanEndIt(t *testing.T) {

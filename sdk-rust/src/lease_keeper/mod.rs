@@ -12,7 +12,6 @@ pub(crate) mod file;
 pub(crate) mod spares;
 
 use std::collections::{HashMap, HashSet, VecDeque};
-use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -178,8 +177,8 @@ enum ConnectionEvent {
         status: Option<Status>,
         login_error: Option<Error>,
     },
-    /// The login after the end of the stream was refused, and is waiting for another password.
-    LoginRefused(Error),
+    /// The store has ended the login of an API token. `Down` follows after the next login, which can take any time.
+    TokenLoginEnded,
     /// The client has found the member silent.
     Silent,
     /// Another member has renewed this lease.
@@ -501,15 +500,10 @@ impl Stream {
             };
             let login_error = match &status {
                 Some(status) if connections.needs_login(status, &token) => {
-                    let mut login = pin!(log_in_again(connections.clone(), token));
-                    tokio::select! {
-                        error = &mut login => error,
-                        // The wait for another password may outlast the lease of a revoked token (S-18).
-                        refusal = connections.until_login_is_refused() => {
-                            report(ConnectionEvent::LoginRefused(refusal));
-                            login.await
-                        }
+                    if connections.has_api_token() && token.is_some() {
+                        report(ConnectionEvent::TokenLoginEnded);
                     }
+                    log_in_again(connections.clone(), token).await
                 }
                 _ => None,
             };
@@ -571,18 +565,15 @@ impl Stream {
                     entry.due = entry.due.min(BootInstant::now() + HURRY_INTERVAL);
                 }
             }
-            ConnectionEvent::LoginRefused(error) => self.note_refusal(None, Some(&error)),
+            ConnectionEvent::TokenLoginEnded => {
+                self.entries.values().for_each(|entry| entry.deadline.token_login_ended(BootInstant::now()));
+            }
             ConnectionEvent::Down { status, login_error } => {
-                self.note_refusal(status.as_ref(), login_error.as_ref());
+                if let Some(reason) = refusal_of(status.as_ref(), login_error.as_ref()) {
+                    self.entries.values().for_each(|entry| entry.deadline.refused(&reason));
+                }
                 self.on_down(index, status);
             }
-        }
-    }
-
-    /// Tells the leases why their keepalives fail, if that is a matter of credentials or permissions.
-    fn note_refusal(&self, status: Option<&Status>, login_error: Option<&Error>) {
-        if let Some(reason) = refusal_of(status, login_error) {
-            self.entries.values().for_each(|entry| entry.deadline.refused(&reason, BootInstant::now()));
         }
     }
 

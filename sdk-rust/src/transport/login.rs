@@ -17,6 +17,7 @@ use super::token::UsedToken;
 use super::verdict::NO_RESPONSE;
 use crate::backoff::Backoff;
 use crate::error::{Error, ErrorKind, Result};
+use crate::logins::TOKEN_LOGIN;
 use crate::runtime;
 
 /// Maximum number of token renewals per call. One is not always enough: another change to the users may invalidate the
@@ -76,10 +77,9 @@ impl Connections {
         self.token.current()
     }
 
-    /// Returns the reason as soon as a member has refused the token in the password file or from the password command.
-    /// [`Self::renew_token`] returns it only after it has waited for another.
-    pub async fn until_login_is_refused(&self) -> Error {
-        self.token.until_refused().await
+    /// Returns whether this client logs in with an API token.
+    pub fn has_api_token(&self) -> bool {
+        self.options.credentials.as_ref().is_some_and(|(user, _)| user == TOKEN_LOGIN)
     }
 
     /// Returns whether a call was sent without a token even though the client has credentials. The member then
@@ -173,7 +173,6 @@ impl Connections {
                     continue;
                 }
                 Attempt::RefusedToken { password, error } if awaits_rotation => {
-                    self.token.refused(error.clone());
                     rotation.refused(password, classified(error).with_kind(ErrorKind::Unavailable))
                 }
                 Attempt::RefusedToken { password, error } | Attempt::WrongPassword { password, error } => {

@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use arc_swap::ArcSwapOption;
-use tokio::sync::watch;
 use tokio::time::Instant;
 use tonic::metadata::{Ascii, MetadataValue};
 
@@ -22,8 +21,6 @@ pub(crate) struct TokenStore {
     pub user: ArcSwapOption<String>,
     /// The latest reason why a member cannot accept the login yet, and its time.
     postponement: ArcSwapOption<(Instant, Error)>,
-    /// The reason why a member has refused the API token or the issuer's token since the last login.
-    refusal: watch::Sender<Option<Error>>,
     /// The middle of the current login, if that has a fixed end.
     halfway: ArcSwapOption<Instant>,
     /// Held while a new token is requested.
@@ -78,19 +75,6 @@ impl TokenStore {
         self.halfway.store(token.as_ref().and_then(halfway_of).map(Arc::new));
         self.current.store(token.map(Arc::new));
         self.postponement.store(None);
-        self.refusal.send_replace(None);
-    }
-
-    /// Records that a member has refused the password, while the login goes on to wait for another.
-    pub fn refused(&self, reason: Error) {
-        self.refusal.send_replace(Some(reason));
-    }
-
-    /// Waits for such a refusal, unless there has been one since the last login.
-    pub async fn until_refused(&self) -> Error {
-        let mut refusals = self.refusal.subscribe();
-        let refusal = refusals.wait_for(Option::is_some).await.expect("this has the sender");
-        refusal.clone().expect("is checked above")
     }
 
     /// Records why a member cannot accept the login yet.

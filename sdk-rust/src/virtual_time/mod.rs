@@ -56,9 +56,13 @@ impl Case {
 }
 
 fn connect(request_timeout: Duration) -> Client {
+    connect_as("app", request_timeout)
+}
+
+fn connect_as(user: &str, request_timeout: Duration) -> Client {
     let mut builder = Client::builder().endpoints(["unix://store"]).request_timeout(request_timeout);
     if let Some(file) = store::password_file() {
-        builder = builder.auth_file("app", file);
+        builder = builder.auth_file(user, file);
     }
     builder.ignore_environment().on_current_runtime().connect_lazy().unwrap()
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{SECOND, connect, run};
+use super::{SECOND, connect, connect_as, run};
 use crate::client::Client;
 use crate::error::{ErrorKind, Result};
 use crate::virtual_store::{self as store, Fault, outage};
@@ -167,10 +167,11 @@ fn c_17_a_revoked_token_slows_all_requests_and_a_new_one_works_at_once() {
 #[test]
 fn s_18_a_session_is_lost_10_s_after_a_revocation_however_long_logins_wait() {
     for request_timeout in [5 * SECOND, 20 * SECOND, MINUTE] {
-        for watch_count in 0..2 {
+        // Without a password, no login reaches the store, as while a password command runs.
+        for (watch_count, has_password) in [(0, true), (1, true), (0, false), (1, false)] {
             run(request_timeout, async |_| {
                 store::enable_auth();
-                let client = connect(request_timeout);
+                let client = connect_as("token", request_timeout);
                 let session = client.session().ttl(60 * MINUTE).open().await.unwrap();
                 let mut watchers = Vec::new();
                 for _ in 0..watch_count {
@@ -178,12 +179,15 @@ fn s_18_a_session_is_lost_10_s_after_a_revocation_however_long_logins_wait() {
                 }
                 sleep(SECOND).await;
 
+                if !has_password {
+                    std::fs::write(store::password_file().unwrap(), "").unwrap();
+                }
                 let start = Instant::now();
                 tokio::spawn(outage(Fault::LateToken, 5 * MINUTE));
                 let error = session.lost().await;
 
-                assert_eq!(start.elapsed().as_secs(), 10, "{request_timeout:?} {watch_count}");
-                assert!(error.message().contains("revoked"), "{error}");
+                assert_eq!(start.elapsed().as_secs(), 10, "{request_timeout:?} {watch_count} {has_password}");
+                assert!(error.message().contains("revoked") || !has_password, "{error}");
             });
         }
     }
