@@ -19,6 +19,7 @@
 //!
 //! This module does not interpret the rows. The caller of `restore` rewrites the few that must change.
 
+mod digest;
 mod read;
 #[cfg(test)]
 pub(crate) mod tests;

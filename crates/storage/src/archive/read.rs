@@ -2,16 +2,16 @@
 
 use std::io::{self, Read};
 
-use bytes::Buf as _;
+use bytes::{Buf as _, Bytes};
 use folkmoot_core::env::Family;
 use folkmoot_core::types::{ClusterId, LogIndex, MemberId, Term};
 use folkmoot_core::wal::LogPoint;
-use sha2::{Digest, Sha256};
 
+use super::digest::Digest;
 use super::{
-    ALIGNMENT_BYTES, ARCHIVE_FORMAT, ArchiveHeader, ArchiveSummary, BLOCK_BYTES_MAX, BLOCK_HEADER_BYTES,
-    BLOCK_MAGIC, CRC_BYTES, DIGEST_BYTES, HEADER_BYTES, HEADER_MAGIC, MAGIC_BYTES, RESERVED_BYTES,
-    TRAILER_BYTES, TRAILER_MAGIC, block_crc, header_crc, padding_bytes,
+    ALIGNMENT_BYTES, ARCHIVE_FORMAT, ArchiveHeader, ArchiveSummary, BLOCK_BYTES_MAX, BLOCK_BYTES_TARGET,
+    BLOCK_HEADER_BYTES, BLOCK_MAGIC, CRC_BYTES, DIGEST_BYTES, HEADER_BYTES, HEADER_MAGIC, MAGIC_BYTES,
+    RESERVED_BYTES, TRAILER_BYTES, TRAILER_MAGIC, block_crc, header_crc, padding_bytes,
 };
 use crate::error::StorageError;
 
@@ -47,7 +47,8 @@ pub fn read_archive<E: From<StorageError>>(
 /// Reads an archive block by block.
 pub(crate) struct ArchiveReader<R> {
     reader: R,
-    digest: Sha256,
+    /// `None` after the end.
+    digest: Option<Digest>,
     offset: u64,
     seed: u32,
     header: ArchiveHeader,
@@ -66,7 +67,7 @@ pub(crate) enum Part {
 pub(crate) struct Block {
     pub family: Family,
     rows: u32,
-    payload: Vec<u8>,
+    payload: Bytes,
 }
 
 impl Block {
@@ -127,9 +128,11 @@ fn decode_header(bytes: &[u8; HEADER_BYTES]) -> Result<ArchiveHeader, StorageErr
 impl<R: Read> ArchiveReader<R> {
     /// Reads the header.
     pub fn open(reader: R) -> Result<Self, StorageError> {
+        let digest = Digest::start()
+            .map_err(|error| StorageError::ArchiveRead { reason: error.to_string(), offset: 0 })?;
         let mut archive = Self {
             reader,
-            digest: Sha256::new(),
+            digest: Some(digest),
             offset: 0,
             seed: 0,
             header: ArchiveHeader::blank(),
@@ -241,7 +244,7 @@ impl<R: Read> ArchiveReader<R> {
         }
 
         let bytes = self.offset;
-        let sha256: [u8; DIGEST_BYTES] = self.digest.clone().finalize().into();
+        let sha256 = self.digest.take().expect("an archive has one end").finish();
         // One byte more than a digest is read, so that trailing data is detected.
         let mut rest = Vec::new();
         (&mut self.reader)
@@ -260,22 +263,26 @@ impl<R: Read> ArchiveReader<R> {
     /// Fills `bytes`, and adds them to the digest and the offset.
     fn read_exact(&mut self, bytes: &mut [u8]) -> Result<(), StorageError> {
         self.reader.read_exact(bytes).map_err(|error| self.read_error(error))?;
-        self.digest.update(&*bytes);
-        self.offset += bytes.len() as u64;
+        self.advance(Bytes::copy_from_slice(bytes));
         Ok(())
     }
 
-    /// Reads a payload. The buffer grows as bytes arrive, so a corrupt `length` cannot cause a huge allocation.
-    fn read_payload(&mut self, length: u32) -> Result<Vec<u8>, StorageError> {
-        let mut payload = Vec::new();
+    fn advance(&mut self, read: Bytes) {
+        self.offset += read.len() as u64;
+        self.digest.as_ref().expect("nothing is read after the end").update(read);
+    }
+
+    /// Reads a payload. A large buffer grows as bytes arrive, so a corrupt `length` cannot cause a huge allocation.
+    fn read_payload(&mut self, length: u32) -> Result<Bytes, StorageError> {
+        let mut payload = Vec::with_capacity((length as usize).min(2 * BLOCK_BYTES_TARGET));
         let read = (&mut self.reader).take(u64::from(length)).read_to_end(&mut payload);
         read.map_err(|error| self.read_error(error))?;
         if payload.len() as u64 != u64::from(length) {
             return Err(damaged("file ends early", self.offset));
         }
 
-        self.digest.update(&payload);
-        self.offset += u64::from(length);
+        let payload = Bytes::from(payload);
+        self.advance(payload.clone());
         Ok(payload)
     }
 

@@ -6,12 +6,11 @@ use std::path::Path;
 use bytes::BufMut as _;
 use folkmoot_core::env::{Family, ScanStep};
 use folkmoot_core::mvcc::is_early_row;
-use sha2::{Digest, Sha256};
 
+use super::digest::Digest;
 use super::{
-    ALIGNMENT_BYTES, ArchiveHeader, ArchiveSummary, BLOCK_BYTES_MAX, BLOCK_BYTES_TARGET, BLOCK_HEADER_BYTES,
-    BLOCK_MAGIC, RESERVED_BYTES, RowSource, TRAILER_MAGIC, block_crc, encode_header, header_crc,
-    padding_bytes,
+    ArchiveHeader, ArchiveSummary, BLOCK_BYTES_MAX, BLOCK_BYTES_TARGET, BLOCK_HEADER_BYTES, BLOCK_MAGIC,
+    RESERVED_BYTES, RowSource, TRAILER_MAGIC, block_crc, encode_header, header_crc, padding_bytes,
 };
 use crate::error::StorageError;
 
@@ -30,14 +29,14 @@ pub fn write_archive(
     let encoded = encode_header(header);
     let mut writer = Writer {
         out,
-        digest: Sha256::new(),
+        digest: Digest::start().map_err(write_error)?,
         bytes: 0,
         seed: header_crc(&encoded),
         block: Vec::new(),
         block_rows: 0,
         blocks: 0,
     };
-    writer.write(&encoded).map_err(write_error)?;
+    writer.write(encoded.to_vec()).map_err(write_error)?;
 
     let mut family_rows = [0; Family::ALL.len()];
     for family in Family::ALL {
@@ -49,7 +48,7 @@ pub fn write_archive(
         header: *header,
         bytes: writer.bytes,
         family_rows,
-        sha256: writer.digest.finalize().into(),
+        sha256: writer.digest.finish(),
         has_digest: false,
     })
 }
@@ -69,7 +68,7 @@ fn write_error(error: io::Error) -> StorageError {
 
 struct Writer<'a, W> {
     out: &'a mut W,
-    digest: Sha256,
+    digest: Digest,
     bytes: u64,
     seed: u32,
     /// Payload of the block so far.
@@ -79,10 +78,11 @@ struct Writer<'a, W> {
 }
 
 impl<W: Write> Writer<'_, W> {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
-        self.digest.update(bytes);
+    fn write(&mut self, bytes: Vec<u8>) -> io::Result<()> {
         self.bytes += bytes.len() as u64;
-        self.out.write_all(bytes)
+        self.out.write_all(&bytes)?;
+        self.digest.update(bytes.into());
+        Ok(())
     }
 
     /// Writes the blocks of a family, and returns their number of rows.
@@ -153,12 +153,10 @@ impl<W: Write> Writer<'_, W> {
         let crc = block_crc(self.seed, &header, &payload);
         header.put_u32_le(crc);
 
-        self.write(&header)?;
-        self.write(&payload)?;
+        self.block.reserve(payload.capacity().min(2 * BLOCK_BYTES_TARGET));
+        self.write(header)?;
+        self.write(payload)?;
 
-        // The next block reuses the allocation.
-        self.block = payload;
-        self.block.clear();
         self.block_rows = 0;
         self.blocks += 1;
         Ok(())
@@ -174,10 +172,9 @@ impl<W: Write> Writer<'_, W> {
         }
         let crc = crc32c::crc32c_append(self.seed, &trailer);
         trailer.put_u32_le(crc);
-        self.write(&trailer)?;
+        self.write(trailer)?;
 
-        let zeros = [0; ALIGNMENT_BYTES];
-        self.write(&zeros[..padding_bytes(self.bytes)])?;
+        self.write(vec![0; padding_bytes(self.bytes)])?;
         self.out.flush()
     }
 }
