@@ -1,6 +1,7 @@
 package registry
 
 import (
+	"encoding/json"
 	"maps"
 	"strings"
 	"testing"
@@ -88,6 +89,24 @@ func TestR14_RecordsOfFrameworksKeepTheirMeaning(t *testing.T) {
 
 	expect(t, readIn("go-zero:", "s/119", "h:1").Addr(), "h:1")
 	expect(t, readIn("go-zero:", "election/77", "h:1"), nil)
+}
+
+func FuzzJSONReadsAsInTheStandardLibrary(f *testing.F) {
+	for _, seed := range []string{fullRecord, kratosRecord, ` {"a":1,"a":[ -0.10e+2 ,null,{},[],"\u00e9\ud83d\ude00\\"]} `, `01`, `"`} {
+		f.Add(seed)
+	}
+	f.Fuzz(func(t *testing.T, value string) {
+		var want any
+		if utf8.ValidString(value) && json.Valid([]byte(value)) && !hasTooManyParts([]byte(value)) {
+			decoder := json.NewDecoder(strings.NewReader(value))
+			decoder.UseNumber()
+			expect(t, decoder.Decode(&want), nil)
+		}
+		// The libraries replace half a surrogate pair in different ways.
+		if len(value) <= recordBytesMax && !strings.ContainsRune(jsonText(want), utf8.RuneError) {
+			expect(t, parseJSON([]byte(value)), want)
+		}
+	})
 }
 
 func FuzzADecodedRecordIsCallableAndHasAShortReason(f *testing.F) {
