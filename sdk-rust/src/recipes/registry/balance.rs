@@ -91,6 +91,9 @@ impl Window {
 #[derive(Clone, Debug)]
 struct InstanceStats {
     instance: Arc<Instance>,
+    /// Copies from `instance`. A scan after each change would otherwise follow a pointer for each instance.
+    health: Health,
+    weight: u32,
     id_hash: u64,
     inflight: u32,
     /// Smoothed latency in seconds; 0 before the first answer. It decays while there are no calls. Otherwise an
@@ -109,6 +112,8 @@ struct InstanceStats {
 impl InstanceStats {
     fn new(instance: Instance) -> Self {
         Self {
+            health: instance.health,
+            weight: instance.weight,
             id_hash: hash_ring::hash(instance.id.as_bytes()),
             instance: Arc::new(instance),
             inflight: 0,
@@ -144,7 +149,7 @@ impl InstanceStats {
         let load = (f64::from(self.inflight) + 1.0) * latency;
         // An instance that fails immediately has no open calls, and would look like the least loaded one.
         let penalty = f64::from(FAILURE_WEIGHT.pow(self.failures.min(FAILURES_MAX)));
-        load * penalty / f64::from(self.instance.weight.max(1))
+        load * penalty / f64::from(self.weight.max(1))
     }
 
     /// Counts a success, and moves the smoothed latency towards the measured one.
@@ -232,12 +237,14 @@ impl Picker {
                 continue;
             };
             let host = &mut self.hosts[at];
-            if let Some(ring) = self.ring.as_mut().filter(|_| host.instance.weight != instance.weight) {
-                ring.remove(host.id_hash, host.instance.weight);
+            if let Some(ring) = self.ring.as_mut().filter(|_| host.weight != instance.weight) {
+                ring.remove(host.id_hash, host.weight);
                 ring.insert(host.id_hash, instance.weight);
             }
             // The same incarnation keeps its statistics. A restarted instance begins with new ones.
             if host.instance.incarnation == instance.incarnation {
+                host.health = instance.health;
+                host.weight = instance.weight;
                 host.instance = Arc::new(instance);
             } else {
                 *host = InstanceStats::new(instance);
@@ -245,9 +252,12 @@ impl Picker {
         }
 
         if let Some(ring) = &mut self.ring {
-            added.iter().for_each(|host| ring.insert(host.id_hash, host.instance.weight));
+            added.iter().for_each(|host| ring.insert(host.id_hash, host.weight));
         }
-        if !added.is_empty() {
+        if let [only] = added.as_slice() {
+            let at = self.hosts.partition_point(|host| host.instance.id < only.instance.id);
+            self.hosts.insert(at, added.remove(0));
+        } else if !added.is_empty() {
             self.hosts.append(&mut added);
             self.hosts.sort_by(|a, b| a.instance.id.cmp(&b.instance.id));
         }
@@ -256,7 +266,7 @@ impl Picker {
     fn remove_where(&mut self, is_removed: impl Fn(&str) -> bool) {
         for host in self.hosts.extract_if(.., |host| is_removed(&host.instance.id)) {
             if let Some(ring) = &mut self.ring {
-                ring.remove(host.id_hash, host.instance.weight);
+                ring.remove(host.id_hash, host.weight);
             }
         }
     }
@@ -272,8 +282,8 @@ impl Picker {
 
     /// Returns the indexes of the instances that have a weight, and one of the `wanted` states.
     fn with_health(&self, wanted: &[Health]) -> Vec<usize> {
-        let is_wanted = |instance: &Instance| instance.weight > 0 && wanted.contains(&instance.health);
-        (0..self.hosts.len()).filter(|index| is_wanted(&self.hosts[*index].instance)).collect()
+        let is_wanted = |host: &InstanceStats| host.weight > 0 && wanted.contains(&host.health);
+        (0..self.hosts.len()).filter(|index| is_wanted(&self.hosts[*index])).collect()
     }
 
     /// Returns the indexes of the instances that are up, or else of the degraded ones. If those are fewer than half,
@@ -330,7 +340,7 @@ impl Picker {
 
         let candidate = |index: usize| {
             let host = &self.hosts[index];
-            Candidate { index, weight: host.instance.weight, id_hash: host.id_hash }
+            Candidate { index, weight: host.weight, id_hash: host.id_hash }
         };
         let (indexes, preferred_share) = self.by_zone(usable);
         Candidates {

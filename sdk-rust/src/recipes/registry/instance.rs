@@ -6,11 +6,11 @@
 use std::collections::BTreeMap;
 
 use rand::RngExt as _;
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
 use super::address::{is_callable, split};
+use super::fields::{Metadata, Stored};
 use super::limits;
 use super::reason::{HealthReport, HealthSetter};
 use crate::error::{Error, Result};
@@ -312,55 +312,55 @@ impl Instance {
     ///
     /// Other clients store metadata in their own formats, so each field is read on its own.
     pub(crate) fn decode(namespace: &str, service: &str, id: &str, bytes: &[u8]) -> Option<Self> {
-        let record = limits::parse(bytes)?;
-        let fields = &record["Metadata"];
-        let (host, port) = match record["Addr"].as_str() {
-            None | Some("") => (text(&fields["addr"]), or_default(&fields["port"])),
+        let Stored { address, metadata: fields } = limits::parse_as(bytes)?;
+        let (host, port) = match address.as_str() {
+            None | Some("") => (text(&fields.addr), number(&fields.port).unwrap_or(0)),
             Some(address) => split(address),
         };
         if !is_callable(&host) {
             return None;
         }
 
-        let entries = |name: &str| fields[name].as_object().into_iter().flatten();
         let default = Self::default();
-        let reason = fields["reason"].as_str().unwrap_or_default();
-        let report = health(fields).unwrap_or(default.health).because(reason).set_by(HealthSetter::Unknown);
+        let reason = fields.reason.as_str().unwrap_or_default();
+        let report = health(&fields).unwrap_or(default.health).because(reason).set_by(HealthSetter::Unknown);
+        let ports = fields.ports.as_object().into_iter().flatten();
+        let attrs = fields.attrs.as_object().into_iter().flatten();
         Some(Self {
-            v: u32::deserialize(&fields["v"]).unwrap_or(default.v),
+            v: number(&fields.v).unwrap_or(default.v),
             id: id.to_owned(),
             service: service.to_owned(),
             namespace: namespace.to_owned(),
             host,
             port,
-            ports: entries("ports")
-                .map(|(name, port)| (name.clone(), or_default(port)))
+            ports: ports
+                .map(|(name, port)| (name.clone(), number(port).unwrap_or(0)))
                 .filter(|(_, port)| *port != 0)
                 .collect(),
-            weight: fields.get("weight").map_or(default.weight, weight),
+            weight: fields.weight.as_ref().map_or(default.weight, weight),
             health: report.health,
-            version: text(&fields["version"]),
-            zone: text(&fields["zone"]),
-            attrs: entries("attrs").map(|(name, value)| (name.clone(), text(value))).collect(),
-            tags: fields["tags"].as_array().into_iter().flatten().map(text).collect(),
-            incarnation: text(&fields["incarnation"]),
-            ttl: or_default(&fields["ttl"]),
-            node: text(&fields["node"]),
-            checks: or_default(&fields["checks"]),
+            version: text(&fields.version),
+            zone: text(&fields.zone),
+            attrs: attrs.map(|(name, value)| (name.clone(), text(value))).collect(),
+            tags: fields.tags.as_array().into_iter().flatten().map(text).collect(),
+            incarnation: text(&fields.incarnation),
+            ttl: number(&fields.ttl).unwrap_or(0),
+            node: text(&fields.node),
+            checks: checks(&fields.checks),
             reason: report.reason,
-            since_ms: since_ms(fields),
+            since_ms: since_ms(&fields),
             is_expired: false,
         })
     }
 
     /// Returns the health that an encoded record states, if any.
     pub(crate) fn stated_health(record: &[u8]) -> Option<Health> {
-        health(&limits::parse(record)?["Metadata"])
+        health(&limits::parse_as::<Stored>(record)?.metadata)
     }
 
     /// Returns the start of the health that an encoded record states; 0 if it states none.
     pub(super) fn stated_since_ms(record: &[u8]) -> i64 {
-        limits::parse(record).map_or(0, |record| since_ms(&record["Metadata"]))
+        limits::parse_as::<Stored>(record).map_or(0, |record| since_ms(&record.metadata))
     }
 
     /// Decodes a key for the callers of a service. An orphaned record is never healthy.
@@ -413,18 +413,22 @@ impl Instance {
 }
 
 /// Returns the health that metadata states. An unknown state counts as down, so that states can be added.
-fn health(fields: &Value) -> Option<Health> {
-    // Some clients store their metadata as JSON within a string.
-    if let Value::String(nested) = fields {
-        return health(&limits::parse(nested.as_bytes())?);
+fn health(fields: &Metadata) -> Option<Health> {
+    if let Some(nested) = &fields.nested {
+        return health(&limits::parse_as(nested.as_bytes())?);
     }
-    // Go writes the field of a struct without tags as `Health`.
-    let name = text(fields.get("health").or(fields.get("Health"))?).to_ascii_uppercase();
+    let mut name = text(fields.health.as_ref().or(fields.capitalized_health.as_ref())?);
+    name.make_ascii_uppercase();
     Some(Health::deserialize(Value::from(name)).unwrap_or(Health::Down))
 }
 
-fn since_ms(fields: &Value) -> i64 {
-    or_default::<i64>(&fields["since_ms"]).max(0)
+fn since_ms(fields: &Metadata) -> i64 {
+    number(&fields.since_ms).unwrap_or(0)
+}
+
+/// Returns no checks if one is damaged.
+fn checks(value: &Value) -> Vec<CheckStatus> {
+    if value.is_array() { Vec::deserialize(value).unwrap_or_default() } else { Vec::new() }
 }
 
 /// Reads a number, or a string with one. Anything else counts as 0.
@@ -442,8 +446,9 @@ pub(super) fn text(value: &Value) -> String {
     }
 }
 
-fn or_default<T: DeserializeOwned + Default>(value: &Value) -> T {
-    T::deserialize(value).unwrap_or_default()
+/// Reads an integer that is not negative, and fits into `T`.
+fn number<T: TryFrom<u64>>(value: &Value) -> Option<T> {
+    value.as_u64()?.try_into().ok()
 }
 
 /// Returns a unique name that sorts by time: a 48-bit millisecond timestamp followed by 80 random bits.

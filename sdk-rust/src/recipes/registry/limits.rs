@@ -1,5 +1,6 @@
 //! The limits of a record. A registration beyond them fails, and a reader skips such a record.
 
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::instance::Instance;
@@ -30,14 +31,24 @@ pub(super) fn is_readable(kv: &KeyValue) -> bool {
 
 /// Parses a stored record, unless it is too large: JSON can take a hundred times its size.
 pub(super) fn parse(record: &[u8]) -> Option<Value> {
+    parse_as(record)
+}
+
+/// Like [`parse`], for a type that reads only some fields.
+pub(super) fn parse_as<T: DeserializeOwned>(record: &[u8]) -> Option<T> {
     if record.len() > RECORD_BYTES_MAX || has_too_many_parts(record) {
         return None;
     }
-    serde_json::from_slice(record).ok()
+    serde_json::from_str(std::str::from_utf8(record).ok()?).ok()
 }
 
 /// Returns whether JSON has too many objects, lists or elements. Counting them is far faster than building them.
 fn has_too_many_parts(json: &[u8]) -> bool {
+    // A usual record is within the limits even if the brackets in its texts count, and each byte is an element.
+    if json.len() <= ELEMENTS_MAX && memchr::memchr2_iter(b'{', b'[', json).count() <= CONTAINERS_MAX {
+        return false;
+    }
+
     let mut containers = 0;
     let mut commas = 0;
     let mut is_in_string = false;

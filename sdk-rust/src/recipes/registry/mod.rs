@@ -29,6 +29,7 @@ mod drain_note;
 mod earlier_leases;
 mod endings;
 mod expiry;
+mod fields;
 mod filter;
 mod group;
 mod hash_ring;
