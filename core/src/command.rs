@@ -1,7 +1,7 @@
 //! Format of log entries: a versioned header followed by one or more commands.
 //!
 //! An entry's payload is `version u8 (1) | origin member u64 le | origin generation u64 le | commands…`, and a command
-//! is `[allowance] | [client] | kind u8 | [caller] | [address] | request uv | length uv | body`. `uv` is an unsigned varint, and `le` means little-endian.
+//! is `[id] | [allowance] | [client] | kind u8 | [caller] | [address] | request uv | length uv | body`. `uv` is an unsigned varint, and `le` means little-endian.
 //! The origin is the member that accepted the requests, and `generation` increases each time its process starts. The
 //! body of a client request is its wire message in the etcd API, unchanged; [`crate::codec`] decodes it. `origin` and
 //! `request` let that member route each response to its client; they never influence what is applied.
@@ -14,7 +14,7 @@
 //! leader appends its time (be48, milliseconds since 1970) to the payload, and marks that with version 2.
 //!
 //! The `allowance` is the byte 63, followed by [`Command::allowance_bytes`] as a `uv`. The `client` is the byte 62,
-//! followed by the caller's [`Identity::client`] as a `u64 le`.
+//! followed by the caller's [`Identity::client`] as a `u64 le`. [`crate::write_id`] describes the `id`.
 //!
 //! [`crate::format`] has the rules for changing this format.
 //!
@@ -31,6 +31,7 @@ use crate::limits;
 use crate::revision_meta::{TIME_BYTES, get_address, put_address};
 use crate::types::{ClientId, MemberId};
 use crate::varint::{get_bytes, get_uv, put_bytes, put_uv};
+use crate::write_id::WriteId;
 
 /// Version of the layout of entries.
 pub const ENTRY_VERSION: u8 = 1;
@@ -186,12 +187,21 @@ pub struct Command {
     /// Most [work](crate::mvcc::work) that applying the command may take. A command that needs more has no effect, and
     /// fails with `ResponseTooLarge`. `None` is no limit, for commands whose work does not depend on the state.
     pub allowance_bytes: Option<usize>,
+    /// Makes a write apply at most once, however often it is proposed. Boxed, because most commands have none.
+    pub id: Option<Box<WriteId>>,
 }
 
 impl Command {
     /// Creates a command without credentials.
     pub fn new(kind: Kind, body: impl Into<Bytes>) -> Self {
-        Self { kind, body: body.into(), caller: Caller::Anonymous, address: None, allowance_bytes: None }
+        Self {
+            kind,
+            body: body.into(),
+            caller: Caller::Anonymous,
+            address: None,
+            allowance_bytes: None,
+            id: None,
+        }
     }
 
     /// Returns the command with this caller.
@@ -228,6 +238,9 @@ impl EntryBuilder {
 
     /// Appends a command with the origin's request number.
     pub fn push(&mut self, request: u64, command: &Command) {
+        if let Some(id) = &command.id {
+            id.encode(&mut self.buf);
+        }
         if let Some(bytes) = command.allowance_bytes {
             self.buf.put_u8(ALLOWANCE);
             put_uv(&mut self.buf, bytes as u64);
@@ -335,8 +348,12 @@ impl Entry {
         };
         let mut commands = Vec::new();
         while rest.has_remaining() {
-            let allowance_bytes = match rest[0] {
-                ALLOWANCE => Some(get_allowance(&mut rest).ok_or_else(|| short("allowance"))?),
+            let id = match WriteId::begins_with(rest[0]) {
+                true => Some(Box::new(WriteId::decode(&mut rest).ok_or_else(|| short("id"))?)),
+                false => None,
+            };
+            let allowance_bytes = match rest.first() {
+                Some(&ALLOWANCE) => Some(get_allowance(&mut rest).ok_or_else(|| short("allowance"))?),
                 _ => None,
             };
             let client = match rest.first() {
@@ -360,7 +377,7 @@ impl Entry {
             };
             let request = get_uv(&mut rest).ok_or_else(|| short("request number"))?;
             let body = get_bytes(&mut rest).ok_or_else(|| short("command body"))?;
-            commands.push((request, Command { kind, body, caller, address, allowance_bytes }));
+            commands.push((request, Command { kind, body, caller, address, allowance_bytes, id }));
         }
         Ok(Self { origin, generation, commands, time_ms })
     }
@@ -421,6 +438,15 @@ mod tests {
         prop_oneof![Just(Caller::Anonymous), Just(Caller::Member), user]
     }
 
+    fn any_id() -> impl Strategy<Value = WriteId> {
+        any::<(u128, [u64; 4], i64, bool)>().prop_map(
+            |(client, [number, other, index, tenant], revision, is_skipped)| {
+                let position = crate::write_id::Position { index: crate::types::LogIndex(index), revision };
+                WriteId { client, number, oldest_open: other.min(number), position, tenant, is_skipped }
+            },
+        )
+    }
+
     proptest! {
         #[test]
         fn an_entry_reads_back_as_it_was_written(
@@ -429,11 +455,12 @@ mod tests {
             ),
             address: Option<IpAddr>,
             allowance_bytes in prop::option::of(0..=limits::WORK_BYTES_MAX),
+            id in prop::option::of(any_id()),
             time_ms in prop::option::of(0..1u64 << 48),
         ) {
             let commands: Vec<_> = bodies
                 .into_iter()
-                .map(|(request, body, caller)| (request, Command { kind: Kind::Txn, body: body.into(), caller, address, allowance_bytes }))
+                .map(|(request, body, caller)| (request, Command { kind: Kind::Txn, body: body.into(), caller, address, allowance_bytes, id: id.map(Box::new) }))
                 .collect();
             let mut payload = entry(&commands);
             time_ms.into_iter().for_each(|time_ms| add_time(&mut payload, time_ms));
@@ -495,7 +522,7 @@ mod tests {
         for number in 0..=u8::MAX {
             let Some(kind) = Kind::from_number(number) else { continue };
             assert_eq!(kind as u8, number);
-            assert!(number < ALLOWANCE);
+            assert!(number < CLIENT && !WriteId::begins_with(number));
         }
     }
 

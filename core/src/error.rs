@@ -207,6 +207,8 @@ errors! {
     Canceled = Canceled, "etcdserver: request canceled";
     /// The request needs a format that the previous release cannot read. Not in etcd.
     NotFinalized = FailedPrecondition, "etcdserver: request needs the format of this release, upgrade all members and run 'folkmoot upgrade finalize'";
+    /// This attempt of a write with an id had no effect, and the member can't tell whether another had. Not in etcd.
+    WriteUnknown = FailedPrecondition, "folkmoot: cannot tell whether an earlier attempt of this write was applied";
 }
 
 /// A failure that is local to this member and not caused by a client. The member must stop, because its state could

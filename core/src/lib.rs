@@ -32,6 +32,7 @@ pub mod scrub;
 pub mod types;
 pub mod wal;
 pub mod watch;
+pub mod write_id;
 
 mod reply;
 mod varint;

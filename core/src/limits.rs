@@ -155,6 +155,17 @@ pub const SNAPSHOT_COPIES_MAX: usize = 4;
 /// If a snapshot client stops reading for this long while another call is waiting, its store copy is dropped.
 pub const SNAPSHOT_IDLE_MAX: Duration = Duration::from_secs(30);
 
+/// Time for which a member remembers the open writes of a client after its last one.
+pub const WRITES_KEPT_FOR: Duration = Duration::from_secs(60);
+/// Largest response that a member remembers for the repeat of a write.
+pub const KEPT_RESPONSE_BYTES_MAX: usize = 16 << 10;
+/// Memory of remembered writes from which a tenant above its share has no further responses remembered.
+pub const WRITE_RESPONSES_BYTES: usize = 16 << 20;
+/// Memory of remembered writes from which a tenant above its share gets no further ids.
+pub const WRITE_IDS_BYTES: usize = 32 << 20;
+/// Memory of remembered writes at which a member forgets them all.
+pub const WRITE_TABLE_BYTES_MAX: usize = 128 << 20;
+
 const _: () = assert!(ENTRY_BYTES_TARGET < REQUEST_BYTES_MAX_DEFAULT);
 const _: () = assert!(APPEND_BYTES_MAX < REQUEST_BYTES_MAX_DEFAULT);
 const _: () = assert!((REQUEST_BYTES_MAX_DEFAULT + USER_NAME_BYTES_MAX) * APPENDS_IN_FLIGHT_MAX < 64 << 20);

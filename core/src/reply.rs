@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::cluster::{Alarm, Member};
+use crate::error::Error;
 use crate::lease::LeaseKeys;
 use crate::mvcc::{LazyDeleteRange, LazyTxn, PutResponse};
 use crate::types::{Instant64, LeaseId, LogIndex};
@@ -19,6 +20,8 @@ pub enum Reply {
     DeleteRange(LazyDeleteRange),
     /// Reply to [`crate::command::Kind::Txn`].
     Txn(LazyTxn),
+    /// The error with which the log has answered a write with an id. Unlike other errors, it holds for all attempts.
+    Rejected(Error),
     /// Reply to [`crate::command::Kind::Compact`].
     Compact {
         /// Current revision.

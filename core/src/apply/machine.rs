@@ -15,12 +15,25 @@ use crate::error::{Error, Failure, Fatal};
 use crate::event::EventBatch;
 use crate::format::ENTRY_FORMAT_MIN;
 use crate::lease::{self, Leases};
+use crate::limits::{KEPT_RESPONSE_BYTES_MAX, WORK_BYTES_MAX};
 use crate::mutant::mutant;
 use crate::mvcc::{self, Rows, Store};
 use crate::raft::{CommittedEntry, ConfState, MembershipChange, membership_payload};
 use crate::reply::Reply;
 use crate::revision_meta::RevisionMeta;
 use crate::types::{ClientId, LeaseId, LogIndex, MemberId, Term};
+use crate::write_id::WriteId;
+
+/// A command with an id that was executed.
+#[derive(Debug)]
+pub struct AppliedWrite {
+    /// Its id.
+    pub id: WriteId,
+    /// Its kind.
+    pub kind: Kind,
+    /// Whether it could be proposed with a larger allowance.
+    pub has_limited_allowance: bool,
+}
 
 /// A consequence of an applied entry that the node must act on, in order.
 #[derive(Debug)]
@@ -35,6 +48,15 @@ pub enum Effect {
         request: u64,
         /// The response.
         result: Result<Reply, Error>,
+        /// Set if the command has an id.
+        write: Option<Box<AppliedWrite>>,
+    },
+    /// A client of this member waits for a command that the leader has marked as skipped.
+    Skipped {
+        /// Request number that this member assigned to the command.
+        request: u64,
+        /// The command, which had no effect.
+        command: Box<Command>,
     },
     /// Keys changed.
     Events(Arc<EventBatch>),
@@ -76,6 +98,8 @@ pub struct Machine {
     pub(super) rows: WriteBatch,
     pub(super) growths: u64,
     leases_ended: u64,
+    /// See [`Self::keep_responses`].
+    keeps_responses: bool,
     observer: Option<Box<dyn ApplyObserver>>,
 }
 
@@ -100,6 +124,7 @@ impl Machine {
             rows: WriteBatch::new(),
             growths: 0,
             leases_ended: 0,
+            keeps_responses: false,
             observer: None,
         };
         machine.logins.load(machine.store.engine())?;
@@ -198,6 +223,23 @@ impl Machine {
         self.leases_ended
     }
 
+    /// Builds the small responses of writes with ids even if no client waits, because a repeat may come later.
+    pub fn keep_responses(&mut self) {
+        self.keeps_responses = true;
+    }
+
+    /// Checks the permissions for a put, a deletion or a transaction, without executing it.
+    pub fn permits_write(&self, command: &Command) -> Result<Result<(), Error>, Fatal> {
+        let body = command.body.clone();
+        let permits = |call: &Call<'_>| self.permits(&command.caller, call);
+        Ok(match command.kind {
+            Kind::Put => permits(&Call::Put(&codec::kv::decode_put(body)?)),
+            Kind::DeleteRange => permits(&Call::DeleteRange(&codec::kv::decode_delete_range(body)?)),
+            Kind::Txn => permits(&Call::Txn(&codec::kv::decode_txn(body)?)),
+            _ => Err(Error::PermissionDenied),
+        })
+    }
+
     /// Reports all entries applied from now on to `observer`.
     pub fn observe(&mut self, observer: Box<dyn ApplyObserver>) {
         self.observer = Some(observer);
@@ -274,7 +316,7 @@ impl Machine {
                 if position % mvcc::PREFETCH_KEYS_MAX == 0 {
                     self.prefetch_puts(commands.as_slice());
                 }
-                let Some((request, command)) = commands.next() else { break };
+                let Some((request, mut command)) = commands.next() else { break };
                 if command.kind.changes_membership() != entry.conf_change {
                     return Err(Fatal::Entry(format!(
                         "command in a log entry of the wrong type; kind={:?} index={}",
@@ -282,7 +324,22 @@ impl Machine {
                     )));
                 }
                 let awaited = awaited(origin, generation, request);
+                if command.id.as_ref().is_some_and(|id| id.is_skipped) {
+                    effects.extend(awaited.then(|| Effect::Skipped { request, command: Box::new(command) }));
+                    continue;
+                }
+
                 let kind = command.kind;
+                let has_limited_allowance =
+                    command.allowance_bytes.is_some_and(|bytes| bytes < WORK_BYTES_MAX);
+                let write = command
+                    .id
+                    .take()
+                    .map(|id| Box::new(AppliedWrite { id: *id, kind, has_limited_allowance }));
+                let is_kept = write.is_some() && self.keeps_responses;
+                self.store.set_kept_response_bytes(if is_kept { KEPT_RESPONSE_BYTES_MAX } else { 0 });
+                // The response of a put is not built lazily.
+                let awaited = awaited || (is_kept && kind == Kind::Put);
                 let user = match &command.caller {
                     Caller::User(identity) => Some(Arc::clone(&identity.name)),
                     Caller::Anonymous | Caller::Member => None,
@@ -305,7 +362,7 @@ impl Machine {
                 if let Some(observer) = &mut self.observer {
                     observer.executed(kind, &result);
                 }
-                effects.push(Effect::Reply { origin, generation, request, result });
+                effects.push(Effect::Reply { origin, generation, request, result, write });
             }
         }
         hash = self.store.hash_rows(&self.rows, (rows_before, revision_before), hash)?;

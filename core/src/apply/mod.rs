@@ -17,5 +17,5 @@ pub mod meta;
 mod observer;
 mod users;
 
-pub use machine::{Effect, Machine};
+pub use machine::{AppliedWrite, Effect, Machine};
 pub use observer::ApplyObserver;

@@ -8,6 +8,8 @@
 use std::fmt;
 use std::sync::Arc;
 
+use bytes::Bytes;
+
 use super::range::{self, Selected, View};
 use super::reader::{RECORDS_UNDER_LOCK, Snapshot};
 use super::request::{
@@ -63,7 +65,9 @@ pub(super) fn spend(left: &mut usize, bytes: usize) -> bool {
 
 /// Picks the records that the response to one command contains.
 pub(super) struct Picker {
+    bytes_max: usize,
     left: usize,
+    awaited: bool,
     /// Number of records picked one by one. Each may need a read from the engine.
     records: usize,
     light: bool,
@@ -74,10 +78,11 @@ pub(super) struct Picker {
 }
 
 impl Picker {
-    /// Creates a picker. It picks nothing unless `awaited` is true, which means that this member is serving the client.
-    pub fn new(awaited: bool) -> Self {
-        let left = if awaited { RESPONSE_BYTES_MAX } else { 0 };
-        Self { left, records: 0, light: true, past: None, current: None }
+    /// Creates a picker. Unless this member is serving the client (`awaited`), it picks at most `kept_bytes`, and takes
+    /// no snapshot.
+    pub fn new(awaited: bool, kept_bytes: usize) -> Self {
+        let bytes_max = if awaited { RESPONSE_BYTES_MAX } else { kept_bytes };
+        Self { bytes_max, left: bytes_max, awaited, records: 0, light: true, past: None, current: None }
     }
 
     /// Picks the records of a range inside a transaction. Never fails: only the member serving the client picks
@@ -91,10 +96,15 @@ impl Picker {
         if at == view.current() && examined <= RECORDS_UNDER_LOCK {
             let Ok(selected) = view.select(request) else { return Read::Dropped };
             self.records += examined;
+            // The keys are no longer needed, and would keep their whole log entry in memory.
+            let options = RangeRequest { key: Bytes::new(), range_end: Bytes::new(), ..request.clone() };
             return match spend(&mut self.left, selected.bytes(request)) {
-                true => Read::Records(request.clone(), selected),
+                true => Read::Records(options, selected),
                 false => Read::Dropped,
             };
+        }
+        if !self.awaited {
+            return Read::Dropped;
         }
         // A read at a past revision counts against the size limit later, when the response is completed.
         let cost = if at < view.current() { 0 } else { examined.saturating_mul(RESPONSE_KEY_BYTES) };
@@ -129,9 +139,8 @@ impl Picker {
     /// Returns the response with the picked records.
     pub fn finish<P>(self, shared: Arc<Shared>, epoch: u64, picked: P) -> LazyResponse<P> {
         let is_short = self.records <= 2 * RECORDS_UNDER_LOCK;
-        let light = self.light && is_short && RESPONSE_BYTES_MAX - self.left <= RESPONSE_BYTES_LIGHT;
-        let picked_bytes =
-            if self.past.is_some() { RESPONSE_BYTES_MAX } else { RESPONSE_BYTES_MAX - self.left };
+        let light = self.light && is_short && self.bytes_max - self.left <= RESPONSE_BYTES_LIGHT;
+        let picked_bytes = if self.past.is_some() { RESPONSE_BYTES_MAX } else { self.bytes_max - self.left };
         LazyResponse { shared, epoch, light, picked, picked_bytes, bytes_max: RESPONSE_BYTES_MAX }
     }
 }
@@ -195,6 +204,11 @@ impl<P> LazyResponse<P> {
 pub type LazyDeleteRange = LazyResponse<PickedDeletion>;
 
 impl LazyDeleteRange {
+    /// Returns the memory that the response holds, or `None` if it isn't light and may hold a snapshot.
+    pub fn held_bytes(&self) -> Option<usize> {
+        self.light.then_some(self.picked_bytes)
+    }
+
     /// Reads the records of the response.
     ///
     /// # Errors
@@ -209,6 +223,11 @@ impl LazyDeleteRange {
 pub type LazyTxn = LazyResponse<PickedTxn>;
 
 impl LazyTxn {
+    /// Returns the memory that the response holds, or `None` if it isn't light and may hold a snapshot.
+    pub fn held_bytes(&self) -> Option<usize> {
+        self.light.then(|| self.picked_bytes + self.picked.op_count() * size_of::<PickedOp>())
+    }
+
     /// Reads the records of the response.
     ///
     /// # Errors
@@ -244,6 +263,11 @@ pub struct PickedTxn {
 }
 
 impl PickedTxn {
+    fn op_count(&self) -> usize {
+        let nested = self.ops.iter().map(|op| if let PickedOp::Txn(txn) = op { txn.op_count() } else { 0 });
+        self.ops.len() + nested.sum::<usize>()
+    }
+
     fn complete(self, shared: &Shared, left: &mut usize) -> Result<TxnResponse, Miss> {
         let responses = self.ops.into_iter().map(|op| op.complete(shared, left)).collect::<Result<_, _>>()?;
         Ok(TxnResponse { revision: self.revision, succeeded: self.succeeded, responses })

@@ -154,6 +154,8 @@ pub struct Store {
     pub(super) revision_meta: Option<RevisionMeta>,
     /// Most work of the current command.
     pub(super) allowance_bytes: Option<usize>,
+    /// See [`Self::set_kept_response_bytes`].
+    pub(super) kept_response_bytes: usize,
     /// Whether a compaction must still be recorded by [`Self::record_compaction`].
     compaction_unrecorded: bool,
 }
@@ -208,6 +210,7 @@ impl Store {
             deferred: Deferred::new(usize::MAX),
             revision_meta: None,
             allowance_bytes: None,
+            kept_response_bytes: 0,
             compaction_unrecorded: false,
         })
     }
@@ -296,6 +299,11 @@ impl Store {
     /// Limits the [work](super::work) of each of the next commands; `None` is no limit.
     pub fn set_allowance(&mut self, bytes: Option<usize>) {
         self.allowance_bytes = bytes;
+    }
+
+    /// Makes the next commands pick up to this many bytes for their response, even if no client of this member waits.
+    pub fn set_kept_response_bytes(&mut self, bytes: usize) {
+        self.kept_response_bytes = bytes;
     }
 
     /// If the leader's clock has stepped back since the last call, adds that to `rows`.

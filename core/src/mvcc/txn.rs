@@ -422,8 +422,8 @@ impl Store {
             return Err(Error::EmptyKey.into());
         }
         let shared = Arc::clone(&self.shared);
+        let mut picker = Picker::new(awaited, self.kept_response_bytes);
         let mut txn = self.begin_whole(rows)?;
-        let mut picker = Picker::new(awaited);
         let picked = txn.delete_range(request, &mut picker);
         Ok((picker.finish(shared, txn.state.epoch, picked), txn.commit()))
     }
@@ -445,11 +445,11 @@ impl Store {
     ) -> Result<(LazyTxn, Option<Arc<EventBatch>>), Failure> {
         let shared = Arc::clone(&self.shared);
         let mut allowance = Allowance::new(self.allowance_bytes);
+        let mut picker = Picker::new(awaited, self.kept_response_bytes);
         let mut txn = self.begin_whole(rows)?;
         let path = compare::choose(&txn.view(), request, &mut allowance).map_err(Miss::or_damaged)?;
         txn.check_ops(request, &mut path.iter().copied(), lease_exists, &mut allowance)?;
 
-        let mut picker = Picker::new(awaited);
         let mut picked = txn.execute(request, &mut path.iter().copied(), &mut picker)?;
         picked.revision = txn.view().current();
         Ok((picker.finish(shared, txn.state.epoch, picked), txn.commit()))

@@ -118,11 +118,14 @@ impl Node {
     fn follow_effects(&mut self, effects: Vec<Effect>, out: &mut Vec<Output>) -> Result<(), Fatal> {
         for effect in effects {
             match effect {
-                Effect::Reply { origin, generation, request, result } => {
+                Effect::Reply { origin, generation, request, mut result, write } => {
                     if let Ok(Reply::Put(put)) = &result
                         && let Some(prev) = &put.prev_kv
                     {
                         self.applying.output_bytes += prev.value.len();
+                    }
+                    if let Some(write) = &write {
+                        result = self.write_applied(write, result);
                     }
                     let own = origin == self.config.member_id && generation == self.config.generation;
                     let waits = self.proposals.applied(origin, generation, request);
@@ -134,6 +137,14 @@ impl Node {
                         || mutant!("a_corrupt_member_rejects_an_applied_write");
                     if let Some(slot) = waits {
                         self.replies.push((slot, if outcome_known { result } else { Err(Error::Timeout) }));
+                    }
+                }
+                Effect::Skipped { request, command } => {
+                    let waits =
+                        self.proposals.applied(self.config.member_id, self.config.generation, request);
+                    if let Some(slot) = waits {
+                        let result = self.repeated_reply(&command)?;
+                        self.replies.push((slot, result));
                     }
                 }
                 Effect::Events(batch) => {

@@ -54,6 +54,8 @@ pub struct NodeConfig {
     pub lease_checkpoints: bool,
     /// Whether a corrupt member waits for [`super::Input::PermitRepair`], instead of raising an alarm.
     pub auto_repair: bool,
+    /// Time for which the member remembers the open writes of a client after its last one.
+    pub writes_kept_for: Duration,
     /// What is known about the stored state at the start.
     pub condition: Condition,
     /// Newest entry format that this member reports and proposes. Only tests change it, to act as a later release.
@@ -88,6 +90,7 @@ impl NodeConfig {
             max_learners: 1,
             lease_checkpoints: false,
             auto_repair: false,
+            writes_kept_for: limits::WRITES_KEPT_FOR,
             condition: Condition::Usable,
             newest_entry_format: newest_entry_format(),
             has_bootstrapped: false,

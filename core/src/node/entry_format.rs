@@ -13,7 +13,7 @@ use crate::auth::Caller;
 use crate::codec;
 use crate::command::{Command, add_time};
 use crate::error::{Error, Fatal};
-use crate::format::ENTRY_FORMAT_MIN;
+use crate::format::{ENTRY_FORMAT_MIN, WRITE_ID_FORMAT};
 use crate::limits::USER_NAME_BYTES_MAX;
 use crate::raft::Role;
 use crate::types::{Instant64, MemberId};
@@ -40,6 +40,7 @@ fn format_of(command: &Command) -> u64 {
     match command {
         #[cfg(test)]
         _ if *command == tests::newer_command() => tests::NEWER_FORMAT,
+        Command { id: Some(_), .. } => WRITE_ID_FORMAT,
         _ => ENTRY_FORMAT_MIN,
     }
 }

@@ -25,6 +25,8 @@ pub struct Forwarding {
     entries: Vec<Bytes>,
     /// Upper bound for the size of `entries` in bytes.
     bytes: usize,
+    /// Whether a command in `entries` may have an id.
+    has_ids: bool,
     /// Commands accepted from other members in this term, so that none is proposed twice.
     pub accepted: AcceptedRequests,
     /// The Raft term when this process started. Any record of commands accepted in that term before the restart is
@@ -42,6 +44,7 @@ impl Forwarding {
         Self {
             entries: Vec::new(),
             bytes: 0,
+            has_ids: false,
             accepted: AcceptedRequests::default(),
             started_in,
             send_again: false,
@@ -88,6 +91,7 @@ impl Node {
 
     /// Proposes or forwards the waiting commands.
     pub(super) fn propose_waiting(&mut self, out: &mut Vec<Output>) {
+        self.repeats.is_holding = false;
         // Commands stay in their bounded queue while the engine is far behind.
         if self.is_behind() {
             return;
@@ -107,11 +111,20 @@ impl Node {
         for entry in self.proposals.take_own_entries() {
             self.append(vec![entry]);
         }
+
+        let has_ids = self.forwarding.has_ids || self.proposals.has_waiting_id();
+        if has_ids && !self.knows_earlier_writes() {
+            self.repeats.is_holding = true;
+            return;
+        }
+        let append = if has_ids { Self::append_with_ids } else { Self::append };
+        self.forwarding.has_ids = false;
+
         if !self.forwarding.entries.is_empty() {
             self.forwarding.bytes = 0;
             let entries = std::mem::take(&mut self.forwarding.entries);
             let payloads = entries.iter().map(|entry| copy_with_room_for_time(entry)).collect();
-            if !self.append(payloads) {
+            if !append(self, payloads) {
                 entries.into_iter().for_each(|entry| self.refuse_entry(entry, Error::TooManyRequests));
             }
         }
@@ -119,7 +132,7 @@ impl Node {
             return;
         }
         let (first, entries) = self.proposals.take_entries(self.raft.term());
-        if !self.append(entries) {
+        if !append(self, entries) {
             for slot in self.proposals.dropped_since(first) {
                 self.replies.push((slot, Err(Error::TooManyRequests)));
             }
@@ -188,6 +201,7 @@ impl Node {
                 || mutant!("forwards_are_applied_twice")
         });
         self.forwarding.bytes += entry.len();
+        self.forwarding.has_ids |= commands.iter().any(|(_, command)| command.id.is_some());
         if commands.len() == count {
             self.forwarding.entries.push(entry);
         } else if !commands.is_empty() {
@@ -225,6 +239,7 @@ impl Node {
 
     /// Rejects the forwarded commands that are not proposed yet, because this member is giving up leadership.
     pub(super) fn drop_forwarded(&mut self) {
+        self.forwarding.has_ids = false;
         self.forwarding.bytes = 0;
         for entry in std::mem::take(&mut self.forwarding.entries) {
             self.refuse_entry(entry, Error::NotLeader);

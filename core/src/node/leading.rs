@@ -118,6 +118,7 @@ impl Node {
         }
         if old_term != role.1 {
             self.forwarding.accepted.clear();
+            self.repeats.term_ended();
             self.leadership.tried.clear();
             self.membership.accepted.clear();
         }

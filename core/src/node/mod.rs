@@ -35,11 +35,13 @@ mod message;
 mod proposals;
 mod reads;
 mod repair;
+mod repeats;
 mod replay;
 mod service;
 mod snapshots;
 mod status;
 mod upkeep;
+mod write_table;
 
 #[cfg(test)]
 mod auth_tests;
@@ -51,6 +53,8 @@ mod failover_tests;
 mod piece_tests;
 #[cfg(test)]
 mod repair_tests;
+#[cfg(test)]
+mod repeat_tests;
 #[cfg(test)]
 mod role_tests;
 #[cfg(test)]
@@ -86,6 +90,7 @@ use crate::apply::{ApplyObserver, Machine};
 use crate::auth::{AuthReader, Logins};
 use crate::env::Engine;
 use crate::error::{Error, Fatal};
+use crate::mutant::mutant;
 use crate::mvcc::{self, Reader};
 use crate::raft::{RaftDriver, RaftDriverConfig, Ready, Refused, StartPoint};
 use crate::types::{Instant64, LogIndex, MemberId, Term};
@@ -104,6 +109,7 @@ use message::Message;
 use proposals::Proposals;
 use reads::{Reads, Waiter};
 use repair::Corruption;
+use repeats::Repeats;
 use service::Service;
 use snapshots::Snapshots;
 use status::PublishedStatus;
@@ -125,6 +131,7 @@ pub struct Node {
 
     proposals: Proposals,
     forwarding: Forwarding,
+    repeats: Repeats,
     reads: Reads,
     lessor: Lessor,
 
@@ -167,6 +174,7 @@ impl Node {
         let mut machine =
             Machine::load(engine, mvcc::Options { value_cache_bytes: config.value_cache_bytes })?;
         machine.store_mut().set_piece_bytes(config.piece_bytes);
+        machine.keep_responses();
         let applied = machine.applied().clone();
         if applied.cluster_id != config.cluster_id {
             return Err(Fatal::Damaged(format!(
@@ -196,6 +204,10 @@ impl Node {
             applying: Applying::default(),
             proposals: Proposals::new(config.member_id, config.generation),
             forwarding: Forwarding::new(raft.term()),
+            repeats: match mutant!("a_restarted_member_knows_all_writes") {
+                true => Repeats::default(),
+                false => Repeats::after(&applied),
+            },
             reads: Reads::default(),
             lessor: Lessor::default(),
             leadership: Leadership::new(&raft),
@@ -304,7 +316,8 @@ impl Node {
         if self.stopped {
             return Instant64(u64::MAX);
         }
-        if self.raft.has_more() || self.lessor.list.has_work() || self.has_holders_to_scan() {
+        let can_append = self.repeats.is_holding && self.knows_earlier_writes();
+        if can_append || self.raft.has_more() || self.lessor.list.has_work() || self.has_holders_to_scan() {
             return now;
         }
         let Lessor { deadlines, clock, .. } = &self.lessor;
@@ -497,6 +510,7 @@ impl Node {
             self.lessor.holders.retry();
             self.compare_states(out);
             self.agree_on_entry_format();
+            self.forget_idle_writers();
         }
     }
 

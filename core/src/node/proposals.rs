@@ -86,6 +86,11 @@ impl Proposals {
         !self.waiting.is_empty()
     }
 
+    /// Whether a command with an id waits.
+    pub fn has_waiting_id(&self) -> bool {
+        self.waiting.iter().any(|waiting| waiting.command.id.is_some())
+    }
+
     /// Groups all waiting commands into log entries and marks them as in flight in `term`. Also returns the first
     /// request number in them, for [`Self::dropped_since`].
     pub fn take_entries(&mut self, term: Term) -> (u64, Vec<Vec<u8>>) {

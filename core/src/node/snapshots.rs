@@ -290,6 +290,9 @@ impl Node {
                 applied.index, installed.position.index
             )));
         }
+        if !mutant!("a_member_knows_the_writes_in_a_snapshot") {
+            self.repeats = super::Repeats::after(applied);
+        }
         let revision = applied.revision;
         let compact_revision = applied.compact_revision;
         let applied = (applied.index, applied.chain_hash);

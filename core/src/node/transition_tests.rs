@@ -88,12 +88,20 @@ fn each_test_fails_with_the_bug() {
     use super::lease_binding::tests::s_13_a_report_that_overtakes_the_quorum_of_a_keepalive_is_withdrawn as overtaken;
     use super::repair_tests::a_repair_requests_no_snapshot_that_the_next_leader_cannot_commit as request;
     use super::repair_tests::a_self_reported_corrupt_member_is_repaired_by_a_restarted_leader as repair;
+    use super::repeat_tests::a_leader_that_has_missed_a_write_through_a_snapshot_does_not_apply_its_repeat as missed;
+    use super::repeat_tests::a_position_ahead_of_the_log_is_refused as ahead;
+    use super::repeat_tests::a_position_from_before_a_restore_is_refused_although_the_new_log_has_reached_its_index as restored;
+    use super::repeat_tests::a_repeat_under_another_login_is_not_new_and_needs_the_permission as denied;
     use super::snapshot_tests::a_snapshot_that_was_dropped_while_its_message_waited_for_a_sync_is_not_sent as dropped;
     use crate::raft::driver_tests::the_log_is_kept_for_lagging_members_within_bounds as lagging;
     use crate::raft::read_index_tests::a_request_confirms_itself_only_if_all_conditions_hold as conditions;
     let removal: fn() = a_removal_is_durable_on_the_last_voter_before_the_peer_stops;
     for (bug, test) in [
         ("a_removed_member_stops_before_its_removal_is_durable", removal),
+        ("a_member_knows_the_writes_in_a_snapshot", missed),
+        ("a_position_may_be_ahead", ahead),
+        ("a_position_outlives_a_restore", restored),
+        ("a_repeat_needs_no_permission", denied),
         ("a_corrupt_member_does_not_report", repair),
         ("a_dropped_snapshot_is_sent", dropped),
         ("an_impossible_snapshot_is_requested", request),

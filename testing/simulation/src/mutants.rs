@@ -118,6 +118,28 @@ const OF_BOUND_LEASES: &[Mutant] = mutants! {
     "only_one_leader_gets_a_report": "the lease of a dead client keeps its TTL after a transfer of leadership";
 };
 
+/// The mutants of the core that need [`Profile::Repeats`].
+const OF_WRITE_IDS: &[Mutant] = mutants! {
+    "a_repeat_is_applied_again": "the leader ignores the ids of applied writes";
+    "an_unapplied_write_counts_as_new": "the leader ignores the ids of the entries that it has not applied yet";
+    "a_new_leader_judges_ids_at_once": "a new leader ignores the ids in the unapplied entries of earlier terms";
+    "a_closed_write_counts_as_new": "a late original is applied after its client has reported that it no longer waits";
+    "a_forgotten_write_counts_as_new": "a repeat is applied after the leader has forgotten its client";
+    "a_restarted_member_knows_all_writes": "a repeat is applied after a restart has lost the id of its original";
+    "a_member_knows_the_writes_in_a_snapshot": "a repeat is applied by a leader that got its original in a snapshot";
+    "a_position_may_be_ahead": "a write enters the log before its position, where no member looks for it";
+    "a_position_outlives_a_restore": "a repeat is applied although the restored backup has its original";
+    "a_repeat_needs_no_permission": "a repeat returns values that its caller may no longer read";
+};
+
+/// Mutants of the model of an SDK that repeats writes. Every build contains them.
+const OF_THE_REPEATER: &[Mutant] = mutants! {
+    REFUSAL_IS_DEFINITE: "a client reports the refusal of a repeat, although an earlier attempt may be applied";
+    LATER_POSITION: "a client repeats a write with a later position";
+};
+pub(crate) const REFUSAL_IS_DEFINITE: &str = "a_refused_repeat_is_definite";
+pub(crate) const LATER_POSITION: &str = "a_repeat_has_a_later_position";
+
 /// Mutants of the simulated lock clients. Every build contains them.
 const OF_LOCK_CLIENTS: &[Mutant] = mutants! {
     IGNORED_LIMITS: "a semaphore counts against its own limit, although an earlier client has a smaller one";
@@ -139,11 +161,11 @@ pub(crate) const LATE_FALLBACK: &str = "the_fallback_misses_the_grace";
 pub(crate) const FALLBACK_TO_ONE: &str = "the_fallback_goes_to_one_member";
 
 fn of_the_core() -> impl Iterator<Item = &'static Mutant> {
-    GENERAL.iter().chain(OF_BOUND_LEASES)
+    GENERAL.iter().chain(OF_BOUND_LEASES).chain(OF_WRITE_IDS)
 }
 
 fn of_clients() -> impl Iterator<Item = &'static Mutant> {
-    OF_LOCK_CLIENTS.iter().chain(OF_THE_KEEPER)
+    OF_LOCK_CLIENTS.iter().chain(OF_THE_KEEPER).chain(OF_THE_REPEATER)
 }
 
 /// Returns whether a mutant has this name, in this build or in the one with mutants.
@@ -168,7 +190,11 @@ pub fn choose(name: Option<&str>) -> bool {
 
 /// Mutants that almost no seed detects. Tests in the core crate cover them, so the simulator runs them only if they are
 /// named on the command line.
-const LEFT_TO_THE_CORE: [&str; 15] = [
+const LEFT_TO_THE_CORE: [&str; 19] = [
+    "a_member_knows_the_writes_in_a_snapshot",
+    "a_position_may_be_ahead",
+    "a_position_outlives_a_restore",
+    "a_repeat_needs_no_permission",
     "the_log_is_purged_although_others_lack_it",
     "a_former_leader_confirms_a_read",
     "a_reader_of_any_term_counts",
@@ -234,6 +260,9 @@ pub fn run(names: &[String], start: u64, budget: u64, jobs: usize, print: &dyn F
             COUNTED_STALL => &[Profile::Stalls],
             name if OF_BOUND_LEASES.iter().chain(OF_THE_KEEPER).any(|bound| bound.name == name) => {
                 &[Profile::Bound]
+            }
+            name if OF_WRITE_IDS.iter().chain(OF_THE_REPEATER).any(|known| known.name == name) => {
+                &[Profile::Repeats]
             }
             name if ABOUT_USERS.contains(&name) => &[Profile::Users],
             _ => &PROFILES,

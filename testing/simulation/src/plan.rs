@@ -51,13 +51,16 @@ pub enum Profile {
     Stalls,
     /// One fault at a time: a member with a hung disk must step aside, and the others must report a silent one.
     Silent,
+    /// Clients that repeat their writes, whose attempts are often late or lose their answer, under the faults of
+    /// [`Self::Default`].
+    Repeats,
     /// No faults: measures speed, and shows that the checkers report nothing on a healthy cluster.
     Calm,
 }
 
 impl Profile {
     /// All names, as [`Self::parse`] accepts them.
-    pub const NAMES: [&'static str; 18] = [
+    pub const NAMES: [&'static str; 19] = [
         "default",
         "quick",
         "hostile",
@@ -75,6 +78,7 @@ impl Profile {
         "bound",
         "stalls",
         "silent",
+        "repeats",
         "calm",
     ];
 
@@ -98,6 +102,7 @@ impl Profile {
             "bound" => Self::Bound,
             "stalls" => Self::Stalls,
             "silent" => Self::Silent,
+            "repeats" => Self::Repeats,
             "calm" => Self::Calm,
             _ => return None,
         })
@@ -123,6 +128,7 @@ impl Profile {
             Self::Bound => "bound",
             Self::Stalls => "stalls",
             Self::Silent => "silent",
+            Self::Repeats => "repeats",
             Self::Calm => "calm",
         }
     }
@@ -206,6 +212,8 @@ pub struct Plan {
     pub kv_clients: usize,
     /// Average time that a key-value client pauses between two calls.
     pub think_time: Nanos,
+    /// Set if these clients give their writes ids: the time for which members remember them.
+    pub writes_kept_for: Option<Nanos>,
     /// Number of clients that watch.
     pub watch_clients: usize,
     /// Number of clients that use leases.
@@ -248,6 +256,7 @@ impl Plan {
         let members = match profile {
             Profile::Small => *random.pick(&[1, 1, 1, 1, 2]),
             Profile::Observers | Profile::Volumes | Profile::Stalls => *random.pick(&[1, 3, 3]),
+            Profile::Repeats => *random.pick(&[1, 3, 3, 5]),
             Profile::Failover | Profile::Silent => *random.pick(&[3, 5]),
             _ => *random.pick(&[3, 3, 3, 3, 5]),
         };
@@ -290,6 +299,7 @@ impl Plan {
             flush_one_in: *random.pick(&[5, 50, 1_000_000]),
             kv_clients: random.between(6, 12) as usize,
             think_time: 0,
+            writes_kept_for: None,
             watch_clients: random.between(2, 5) as usize,
             lease_clients: random.between(1, 3) as usize,
             lock_clients: random.between(0, 3) as usize,
@@ -321,6 +331,10 @@ impl Plan {
         if profile == Profile::Pieces {
             plan.piece_bytes = *random.pick(&[1, 300]);
             plan.backlog_bytes_max = 2_000 + 4 * plan.value_bytes as usize;
+        }
+        if profile == Profile::Repeats {
+            plan.writes_kept_for = Some(*random.pick(&[SEC / 2, 60 * SEC, 60 * SEC]));
+            plan.kv_clients *= 2;
         }
         if profile == Profile::Locks {
             plan.lock_clients = 10;
@@ -433,8 +447,11 @@ impl Plan {
         config.time_between_flushes = std::time::Duration::from_nanos(self.flush_every);
         config.auto_repair = self.auto_repair;
         config.lease_checkpoints = self.lease_checkpoints;
+        if let Some(time) = self.writes_kept_for {
+            config.writes_kept_for = std::time::Duration::from_nanos(time);
+        }
         // Several initial members act as a later release, so that they agree on its entry format under faults.
-        if self.members > 1 {
+        if self.members > 1 || self.writes_kept_for.is_some() {
             config.newest_entry_format = ENTRY_FORMAT + 1;
             config.has_bootstrapped = true;
         }
@@ -580,6 +597,7 @@ fn draw_enabled(random: &mut Random, profile: Profile) -> BTreeSet<FaultKind> {
         | Profile::Observers
         | Profile::Pieces
         | Profile::Evidence
+        | Profile::Repeats
         | Profile::Locks => {
             random.shuffle(&mut kinds);
             kinds.truncate(kinds.len().div_ceil(2));

@@ -142,6 +142,9 @@ situations! {
     NewcomerJoined = "a member without data joined under a new id by itself";
     NewcomerCrashed = "a member without data crashed before it had a data directory";
     MajorityDetached = "a majority started without its volumes";
+    RepeatAnswered = "a write got its result from the log after an attempt without an answer";
+    RepeatUnknown = "a member could not tell whether a repeated write was applied";
+    AttemptArrivedLate = "an attempt of a write arrived after its client had given it up";
     UserPermitted = "a request of a user with restricted permissions succeeded";
     UserDenied = "a request without permission was rejected";
     LoginOutdated = "a login from before a change of its user was rejected";
@@ -152,6 +155,9 @@ const SEEDS_THAT_MEET_ALL: u64 = 200;
 /// Situations that occur only under [`Profile::Users`].
 const ABOUT_USERS: [Situation; 3] =
     [Situation::UserPermitted, Situation::UserDenied, Situation::LoginOutdated];
+/// Situations that occur only under [`Profile::Repeats`].
+const ABOUT_REPEATS: [Situation; 3] =
+    [Situation::RepeatAnswered, Situation::RepeatUnknown, Situation::AttemptArrivedLate];
 /// Situations that occur only under [`Profile::Auto`].
 const ABOUT_PODS: [Situation; 3] =
     [Situation::NewcomerJoined, Situation::NewcomerCrashed, Situation::MajorityDetached];
@@ -171,6 +177,8 @@ const ABOUT_BINDING: [Situation; 7] = [
 ];
 /// Number of [`Profile::Bound`] seeds that is enough to hit each situation in `ABOUT_BINDING` many times.
 const SEEDS_THAT_BIND: u64 = 50;
+/// Number of [`Profile::Repeats`] seeds that is enough to hit each situation in `ABOUT_REPEATS` many times.
+const SEEDS_THAT_REPEAT: u64 = 10;
 /// Number of [`Profile::Failover`] seeds that is enough to hit each situation in `ABOUT_FAILOVER` many times.
 const SEEDS_THAT_FAIL_OVER: u64 = 10;
 /// Number of [`Profile::Locks`] seeds that is enough to hit each situation in `ABOUT_SHARING` many times.
@@ -188,6 +196,7 @@ impl Situation {
         matches!(self, Self::SnapshotSuperseded | Self::SnapshotNoSpace | Self::RemovalChecked)
             || self == Self::BoundLeaseEndedAfterElection
             || ABOUT_USERS.contains(&self)
+            || ABOUT_REPEATS.contains(&self)
             || ABOUT_PODS.contains(&self)
             || ABOUT_FAILOVER.contains(&self)
             || ABOUT_SHARING.contains(&self)
@@ -222,6 +231,7 @@ impl Sometimes {
         self.never().filter(move |situation| match profile {
             Profile::Default => seeds >= SEEDS_THAT_MEET_ALL && !situation.is_rare(),
             Profile::Users => seeds >= SEEDS_THAT_DENY && ABOUT_USERS.contains(situation),
+            Profile::Repeats => seeds >= SEEDS_THAT_REPEAT && ABOUT_REPEATS.contains(situation),
             Profile::Auto => seeds >= SEEDS_THAT_REPLACE && ABOUT_PODS.contains(situation),
             Profile::Locks => seeds >= SEEDS_THAT_SHARE && ABOUT_SHARING.contains(situation),
             Profile::Failover => seeds >= SEEDS_THAT_FAIL_OVER && ABOUT_FAILOVER.contains(situation),

@@ -10,7 +10,9 @@ use folkmoot_checkers::history::{
 };
 
 use super::CALL_TIMEOUT;
+use super::repeats::Repeater;
 use crate::network::HostIndex;
+use crate::plan::Plan;
 use crate::random::Random;
 use crate::sometimes::Situation;
 use crate::time::MS;
@@ -38,6 +40,8 @@ pub struct KvClient {
     revision: Revision,
     compacted: Revision,
     purpose: Purpose,
+    /// Set if its writes have ids.
+    repeater: Option<Box<Repeater>>,
 }
 
 /// Number of keys under each wide prefix.
@@ -45,7 +49,8 @@ const WIDE_KEYS: u64 = 60;
 
 impl KvClient {
     /// Creates client `number`.
-    pub fn new(random: Random, number: u64) -> Self {
+    pub fn new(random: Random, number: u64, plan: &Plan) -> Self {
+        let repeater = || Box::new(Repeater::new(Random::new(plan.seed, "repeater", number), number));
         Self {
             random,
             number,
@@ -55,21 +60,34 @@ impl KvClient {
             revision: 1,
             compacted: 0,
             purpose: Purpose::Plain,
+            repeater: plan.writes_kept_for.is_some().then(repeater),
         }
     }
 
     pub(super) fn step(&mut self, at: usize, world: &mut World) {
-        if world.is_closing() {
+        if world.is_closing() || self.repeater.as_mut().is_some_and(|repeater| repeater.repeat(at, world)) {
             return;
         }
         let (request, purpose) = self.choose(world);
         self.purpose = purpose;
         let member = world.choose_member(&mut self.random, self.member);
         self.member = Some(member);
-        world.call(at, member, request, CALL_TIMEOUT);
+        let without_id = match &mut self.repeater {
+            Some(repeater) => repeater.begin(at, member, request, world),
+            None => Some(request),
+        };
+        if let Some(request) = without_id {
+            world.call(at, member, request, CALL_TIMEOUT);
+        }
     }
 
     pub(super) fn receive(&mut self, at: usize, result: CallResult, world: &mut World) {
+        let result = match &mut self.repeater {
+            Some(repeater) => repeater.receive(at, result, world),
+            None => Some(result),
+        };
+        let Some(result) = result else { return };
+
         match result {
             CallResult::Ok(reply) => {
                 self.revision = self.revision.max(reply.revision);

@@ -8,6 +8,7 @@ mod keeper;
 mod kv;
 mod lease;
 mod lock;
+mod repeats;
 mod user;
 mod watch;
 pub mod wire;
@@ -53,7 +54,7 @@ impl World {
             for position in 0..count {
                 let random = Random::new(self.plan.seed, "client", number);
                 let client = match kind {
-                    0 => Client::Kv(KvClient::new(random, number)),
+                    0 => Client::Kv(KvClient::new(random, number, &self.plan)),
                     1 => Client::Lease(LeaseClient::new(random, number)),
                     2 => Client::Lock(LockClient::new(random, number)),
                     3 => Client::Watch(WatchClient::new(random)),

@@ -27,7 +27,7 @@ use folkmoot_core::watch::WatchFrame;
 pub use binding::Fin;
 pub use host::{Host, Stop, member};
 pub use hub::{HubInput, Stream};
-pub use serve::{ADMINISTRATOR, ANNOUNCER, Admin, CallResult, PendingCall};
+pub use serve::{ADMINISTRATOR, ANNOUNCER, Admin, CallResult, PendingCall, outcome};
 pub use snapshots::SnapshotTransfer;
 
 use crate::bound_leases::BoundLeases;
@@ -199,6 +199,8 @@ pub struct World {
     pub bound: BoundLeases,
     renewals: binding::Renewals,
     pub calls: BTreeMap<u64, PendingCall>,
+    /// Attempts of writes with ids that have timed out, and may still arrive.
+    given_up: BTreeMap<u64, PendingCall>,
     pub transfers: BTreeMap<u64, SnapshotTransfer>,
     pub streams: BTreeMap<u64, Stream>,
     pub clients: Vec<Option<Client>>,
@@ -252,6 +254,7 @@ impl World {
             bound: BoundLeases::default(),
             renewals: BTreeMap::new(),
             calls: BTreeMap::new(),
+            given_up: BTreeMap::new(),
             transfers: BTreeMap::new(),
             streams: BTreeMap::new(),
             clients: Vec::new(),

@@ -4,20 +4,24 @@ use folkmoot_checkers::history::{Operation, Outcome, Refusal, Reply, ReplyBody, 
 use folkmoot_core::auth::{Caller, Identity, ROOT};
 use folkmoot_core::command::Command;
 use folkmoot_core::error::{Error, Failure};
+use folkmoot_core::format::WRITE_ID_FORMAT;
 use folkmoot_core::mvcc::validate;
 use folkmoot_core::node::{self, Input, Slot};
 use folkmoot_core::types::{LeaseId, MemberId};
+use folkmoot_core::write_id::{Position, WriteId};
 
 use super::{Epoch, SimEvent, World};
 use crate::client::wire;
 use crate::network::HostIndex;
 use crate::sometimes::Situation;
-use crate::time::{MS, Nanos, US};
+use crate::time::{MS, Nanos, SEC, US};
 
 /// The client number reserved for admin requests.
 pub const ADMINISTRATOR: usize = usize::MAX;
 /// The client number that members use when publishing their name and disk id.
 pub const ANNOUNCER: usize = usize::MAX - 1;
+/// One in this many attempts of writes with ids is delayed, and as many lose their answer.
+const UNLUCKY_ONE_IN: u64 = 12;
 
 /// A request to a member.
 #[derive(Clone, Debug)]
@@ -48,6 +52,8 @@ pub enum CallResult {
     AdminOk(Box<node::Reply>),
     /// The request was refused or has failed.
     Error(Error),
+    /// The log has answered a write with an id with this error.
+    Rejected(Error),
     /// The connection broke or the request timed out; its effect is unknown.
     Lost,
     /// The member was down, so the request had no effect.
@@ -62,12 +68,38 @@ pub struct PendingCall {
     pub host: HostIndex,
     /// The request.
     pub body: CallBody,
+    /// Set for an attempt of a write with an id, whose client ends the operation itself.
+    pub write: Option<WriteId>,
 }
 
 impl World {
     /// Sends a client's call to a member and records it in the history. The client receives exactly one outcome,
     /// after `timeout` at the latest.
     pub fn call(&mut self, client: usize, host: HostIndex, request: Request, timeout: Nanos) -> u64 {
+        let index = self.begin_operation(client, host, request);
+        self.begin_call(PendingCall { client, host, body: CallBody::Operation(index), write: None }, timeout)
+    }
+
+    /// Sends an attempt of the write that is the operation `index`. It may arrive long after its `timeout`.
+    pub fn attempt(&mut self, client: usize, host: HostIndex, index: usize, id: WriteId, timeout: Nanos) {
+        let member = self.hosts[host].id;
+        self.history.operations[index].member = member.0;
+        self.note(|| format!("attempt of call {index} to member {member}: {id:?}"));
+        self.begin_call(
+            PendingCall { client, host, body: CallBody::Operation(index), write: Some(id) },
+            timeout,
+        );
+    }
+
+    /// Returns the position that a member reports, if it runs and takes ids.
+    pub fn position_of(&self, at: HostIndex) -> Option<Position> {
+        let node = &self.hosts[at].running.as_ref()?.node;
+        let position = Position { index: node.applied_index(), revision: node.chain_hash().0 };
+        (node.status().entry_format >= WRITE_ID_FORMAT).then_some(position)
+    }
+
+    /// Adds a client's call to the history, and returns its index.
+    pub fn begin_operation(&mut self, client: usize, host: HostIndex, request: Request) -> usize {
         let index = self.history.operations.len();
         self.history.operations.push(Operation {
             client: client as u64,
@@ -81,19 +113,21 @@ impl World {
         let id = self.hosts[host].id;
         let request = &operation.request;
         self.trace.line(self.now, || format!("call {index} of client {client} to member {id}: {request:?}"));
-        self.begin_call(client, host, CallBody::Operation(index), timeout)
+        index
     }
 
     /// Sends an administrator's request to a member.
     pub fn call_admin(&mut self, client: usize, host: HostIndex, admin: Admin, timeout: Nanos) -> u64 {
-        self.begin_call(client, host, CallBody::Admin(admin), timeout)
+        self.begin_call(PendingCall { client, host, body: CallBody::Admin(admin), write: None }, timeout)
     }
 
-    fn begin_call(&mut self, client: usize, host: HostIndex, body: CallBody, timeout: Nanos) -> u64 {
+    fn begin_call(&mut self, pending: PendingCall, timeout: Nanos) -> u64 {
+        let PendingCall { client, host, write, .. } = pending;
         self.next_call += 1;
         let call = self.next_call;
-        self.calls.insert(call, PendingCall { client, host, body });
-        let (low, high) = self.plan.client_latency;
+        self.calls.insert(call, pending);
+        let is_late = write.is_some() && self.client_random.one_in(UNLUCKY_ONE_IN);
+        let (low, high) = if is_late { (MS, 8 * SEC) } else { self.plan.client_latency };
         let latency = self.client_random.spread(low, high);
         if !self.faults.is_client_cut(client, host) {
             self.queue.push(self.now + latency, SimEvent::Arrives(call));
@@ -103,7 +137,11 @@ impl World {
     }
 
     pub(super) fn call_arrives(&mut self, id: u64) {
-        let Some(call) = self.calls.get(&id) else { return };
+        let given_up = self.given_up.get(&id).filter(|_| !self.is_closing());
+        if given_up.is_some() {
+            self.sometimes.met(Situation::AttemptArrivedLate);
+        }
+        let Some(call) = self.calls.get(&id).or(given_up) else { return };
         let at = call.host;
         let host = &self.hosts[at];
         if host.paused_until > self.now {
@@ -152,9 +190,10 @@ impl World {
                     let lease = LeaseId::from_wire(*lease);
                     Ok(lease.map(|id| Input::LeaseTimeToLive { slot, id, keys, caller }))
                 }
-                Request::Txn(txn) => validate::check_txn(&wire::core_txn(txn), 128)
-                    .map(|()| Some(propose(id, &self.history.operations[*index].request, caller))),
-                request => Ok(Some(propose(id, request, caller))),
+                Request::Txn(txn) => validate::check_txn(&wire::core_txn(txn), 128).map(|()| {
+                    Some(propose(id, &self.history.operations[*index].request, caller, call.write))
+                }),
+                request => Ok(Some(propose(id, request, caller, call.write))),
             },
         };
         match input {
@@ -191,6 +230,7 @@ impl World {
         }
         let Some(call) = self.calls.get(&slot.0) else { return };
         let reply = match result {
+            Ok(node::Reply::Rejected(error)) => return self.result(slot.0, CallResult::Rejected(error)),
             Ok(reply) => reply,
             Err(error) => return self.result(slot.0, CallResult::Error(error)),
         };
@@ -267,7 +307,8 @@ impl World {
     /// Sends an answer to the client, unless their connection is cut.
     fn result(&mut self, id: u64, result: CallResult) {
         let Some(call) = self.calls.get(&id) else { return };
-        if self.faults.is_client_cut(call.client, call.host) {
+        let is_lost = call.write.is_some() && self.client_random.one_in(UNLUCKY_ONE_IN);
+        if is_lost || self.faults.is_client_cut(call.client, call.host) {
             return;
         }
         let (low, high) = self.plan.client_latency;
@@ -293,24 +334,21 @@ impl World {
         if let CallResult::NotConnected = result {
             self.met(Situation::ConnectionRefused);
         }
-        if let CallBody::Operation(index) = call.body {
-            self.counts.answered += 1;
-            let operation = &mut self.history.operations[index];
-            operation.completed = Some(self.now);
-            operation.outcome = outcome(&result);
-            self.trace.mix(index as u64);
-            let outcome = &self.history.operations[index].outcome;
-            self.trace.line(self.now, || {
-                format!(
-                    "call {index} ends: {result:?} {}",
-                    match outcome {
-                        Outcome::Unknown => "(unknown)",
-                        _ => "",
-                    }
-                )
-            });
+        if let (CallBody::Operation(index), None) = (call.body, call.write) {
+            self.end_operation(index, &result);
         }
         self.caller_receives(call.client, id, result);
+    }
+
+    /// Records the result of a client's call in the history.
+    pub fn end_operation(&mut self, index: usize, result: &CallResult) {
+        self.counts.answered += 1;
+        let operation = &mut self.history.operations[index];
+        operation.completed = Some(self.now);
+        operation.outcome = outcome(result);
+        self.trace.mix(index as u64);
+        let remark = if operation.outcome == Outcome::Unknown { "(unknown)" } else { "" };
+        self.trace.line(self.now, || format!("call {index} ends: {result:?} {remark}"));
     }
 
     fn caller_receives(&mut self, caller: usize, id: u64, result: CallResult) {
@@ -323,23 +361,28 @@ impl World {
 
     pub(super) fn times_out(&mut self, id: u64) {
         let Some(call) = self.calls.remove(&id) else { return };
-        if let CallBody::Operation(index) = call.body {
+        let client = call.client;
+        if call.write.is_some() {
+            self.given_up.insert(id, call);
+        } else if let CallBody::Operation(index) = call.body {
             self.met(Situation::TimedOut);
             self.history.operations[index].completed = Some(self.now);
             self.note(|| format!("call {index} times out"));
         }
-        self.caller_receives(call.client, id, CallResult::Lost);
+        self.caller_receives(client, id, CallResult::Lost);
     }
 }
 
-fn propose(id: u64, request: &Request, caller: Caller) -> Input {
-    Input::Propose { slot: Slot(id), command: wire::command(request).by(caller) }
+fn propose(id: u64, request: &Request, caller: Caller, write: Option<WriteId>) -> Input {
+    let command = Command { id: write.map(Box::new), ..wire::command(request).by(caller) };
+    Input::Propose { slot: Slot(id), command }
 }
 
 /// Returns the outcome that the history records for an answer.
-fn outcome(result: &CallResult) -> Outcome {
+pub fn outcome(result: &CallResult) -> Outcome {
     let refusal = match result {
         CallResult::Ok(reply) => return Outcome::Ok(reply.clone()),
+        CallResult::Rejected(error) => return outcome(&CallResult::Error(*error)),
         CallResult::NotConnected => Refusal::Other("connection refused".to_owned()),
         CallResult::Error(Error::Compacted) => Refusal::Compacted,
         CallResult::Error(Error::FutureRev) => Refusal::FutureRevision,
@@ -352,6 +395,8 @@ fn outcome(result: &CallResult) -> Outcome {
             | Error::Corrupt
             | Error::OutOfService
             | Error::NotSupportedForLearner
+            | Error::NotFinalized
+            | Error::WriteUnknown
             | Error::DuplicateKey),
         ) => Refusal::Other(error.to_string()),
         CallResult::Error(_) | CallResult::Lost | CallResult::AdminOk(_) => return Outcome::Unknown,
