@@ -16,7 +16,9 @@ use tonic::Status;
 use super::checks::check_quota;
 use super::response_stream::while_permitted;
 use crate::counters::Operation;
-use crate::limits::{Limit, WorkLength, exceeded, in_background, limited, read_in_background};
+use crate::limits::{
+    Limit, RequestContext, WorkLength, exceeded, in_background, limited, read_in_background,
+};
 use crate::member::{NodeHandle, Work};
 use crate::read::{self, RangeOutput};
 use crate::wire::{CallError, Received, ResponseStream, status};
@@ -116,7 +118,7 @@ impl Kv {
         self.node.budgets().prefixes.count(&put.key, Some(request.encoded.len()));
         let estimated_bytes = self.node.reader().put_work_bytes(&put);
         let work = Work { estimated_bytes, needs_allowance: put.ignore_value };
-        let command = Command::new(Kind::Put, request.encoded);
+        let command = write_command(Kind::Put, request.encoded);
         match self.node.propose_for_key(caller, &put.key, work, command).await? {
             Reply::Put(response) => Ok(codec::kv::put_to_wire(response, self.node.bare_header())),
             other => unreachable!("unexpected reply to a put: {other:?}"),
@@ -140,7 +142,7 @@ impl Kv {
             self.check_reads(caller, &as_txn, RESPONSE_BYTES_MAX).await.map_err(status)?;
         }
 
-        let command = Command::new(Kind::DeleteRange, request.encoded);
+        let command = write_command(Kind::DeleteRange, request.encoded);
         let reply = match self.node.propose_for_key(caller, &delete.key, Work::default(), command).await? {
             Reply::DeleteRange(reply) => reply,
             other => unreachable!("unexpected reply to a deletion: {other:?}"),
@@ -202,7 +204,7 @@ impl Kv {
         let key = first_written_key(&txn).cloned().unwrap_or_default();
         self.node.budgets().prefixes.count(&key, Some(encoded.len()));
 
-        let command = Command::new(Kind::Txn, encoded);
+        let command = write_command(Kind::Txn, encoded);
         let work_bytes = self.node.reader().txn_work_bytes(&txn);
         // A transaction that will be denied does no work when it is applied.
         let does_work = work_bytes > 0 && self.node.authenticator().may_use_keys(caller, &txn);
@@ -337,6 +339,12 @@ impl Kv {
         self.node.budgets().large_response(RESPONSE_BYTES_MAX).await;
         in_background(WorkLength::Long, move || complete(reply)).await.map_err(failed)
     }
+}
+
+/// Returns the command for a write, with the id of the current call.
+fn write_command(kind: Kind, body: Bytes) -> Command {
+    let id = RequestContext::with(|call| call.write_id.take()).flatten();
+    Command { id, ..Command::new(kind, body) }
 }
 
 /// Returns a closure that checks whether a caller may read `range`.

@@ -31,6 +31,7 @@ mod watch_access;
 mod watch_bookmark;
 mod watch_limits;
 mod witness;
+mod write_ids;
 
 pub use activity::Activity;
 pub use auth::Auth;
@@ -51,6 +52,7 @@ pub use response_stream::in_etcds_words;
 pub use upgrade::Upgrade;
 pub use watch::{Watch, WatchCodec};
 pub use witness::{Witness, is_probe, probe};
+pub use write_ids::{add_position, wants_position, write_id};
 
 /// Result of a call.
 type Answer<T> = Result<tonic::Response<T>, tonic::Status>;

@@ -19,12 +19,15 @@ pub fn is_probe(metadata: &HeaderMap) -> bool {
     metadata.contains_key(PROBE_HEADER)
 }
 
-/// Answers a probe once a read would be linearizable. It reads no key, so it needs no user and leaves no audit line.
+/// Answers a probe, with `needs_quorum` once a read would be linearizable. It reads no key, so it needs no user and
+/// leaves no audit line.
 ///
 /// # Errors
 /// Those of a linearizable read.
-pub async fn probe(node: &NodeHandle) -> Result<RangeResponse, Status> {
-    node.read_index().await.map_err(status)?;
+pub async fn probe(node: &NodeHandle, needs_quorum: bool) -> Result<RangeResponse, Status> {
+    if needs_quorum {
+        node.read_index().await.map_err(status)?;
+    }
     Ok(RangeResponse::default())
 }
 

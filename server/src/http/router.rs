@@ -341,6 +341,7 @@ impl Services {
         let expired = || Err(status(CallError::DeadlineExceeded));
         let traces = self.node.counters().traces.as_ref();
         RequestContext::with(|call| call.handle(traces, request.headers(), self.slow));
+        let wants_position = api::wants_position(request.headers());
 
         let result = match time_left(request.headers()) {
             Ok(None) => self.dispatch(method, request).await,
@@ -352,6 +353,9 @@ impl Services {
         };
 
         let mut response = result.unwrap_or_else(failed);
+        if wants_position {
+            api::add_position(&self.node, response.headers_mut());
+        }
         RequestContext::with(|call| call.answered(&mut response));
         response
     }
@@ -365,8 +369,10 @@ impl Services {
         let service = method.map_or_else(|| ServiceName::at(request.uri().path()), Method::service);
         api::check_call(&self.node, service, method, request.headers())?;
         if method == Some(Method::Range) && api::is_probe(request.headers()) {
+            // Any applied position will do, so that needs no quorum.
+            let needs_quorum = !api::wants_position(request.headers());
             let encoded = receive_bytes(&mut unbox(request).into_body(), self.receive_bytes_max).await?;
-            let probe = unary(encoded, |_: Received<pb::RangeRequest>| api::probe(&self.node));
+            let probe = unary(encoded, |_: Received<pb::RangeRequest>| api::probe(&self.node, needs_quorum));
             return Box::pin(probe).await.map(grpc_response);
         }
 
@@ -381,6 +387,12 @@ impl Services {
             // Box this rarely used path to keep the enclosing future small, because every call allocates that future.
             return Ok(Box::pin(self.while_logged_in(service, method, *request)).await);
         };
+
+        if matches!(method, Method::Put | Method::DeleteRange | Method::Txn)
+            && let Some(id) = api::write_id(&self.node, request.headers())?
+        {
+            RequestContext::with(|call| call.write_id = Some(id));
+        }
 
         let mut body = unbox(request).into_body();
         let encoded = receive_bytes(&mut body, self.receive_bytes_max).await?;

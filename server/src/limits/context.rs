@@ -10,6 +10,7 @@ use std::sync::atomic::AtomicUsize;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use folkmoot_core::write_id::WriteId;
 use http::{HeaderMap, Response};
 use tonic::Code;
 use tracing::Level;
@@ -40,6 +41,8 @@ pub struct RequestContext {
     pub user: Option<Arc<str>>,
     /// The tenant that is charged for the request, once its credentials are verified.
     pub tenant: Option<Arc<str>>,
+    /// The id of a put, a deletion or a transaction, until its command takes it.
+    pub write_id: Option<Box<WriteId>>,
     /// The encoded request, for log lines; empty unless it belongs to the `KV` service.
     pub request: Bytes,
     /// Memory of the decoded request, until the response begins.
@@ -79,6 +82,7 @@ impl RequestContext {
             response_permit: None,
             user: None,
             tenant: None,
+            write_id: None,
             request: Bytes::new(),
             charge: None,
             headers_charge: None,

@@ -11,6 +11,8 @@ use tonic::Status;
 pub enum CallError {
     /// An error for the client.
     Request(Error),
+    /// The error with which the log has answered a write with an id. It holds for all attempts of that write.
+    Logged(Error),
     /// The request timed out while there was no leader. etcd reports this as a plain `DeadlineExceeded`.
     DeadlineExceeded,
     /// The request was rejected for exceeding a Folkmoot-specific limit. Holds its flag and its configured value.
@@ -31,6 +33,13 @@ impl From<Error> for CallError {
 pub fn status(error: impl Into<CallError>) -> Status {
     match error.into() {
         CallError::Request(error) => Status::new(wire_code(error.code()), error.to_string()),
+        CallError::Logged(error) => {
+            let mut logged = Status::new(wire_code(error.code()), error.to_string());
+            logged
+                .metadata_mut()
+                .insert("folkmoot-logged", tonic::metadata::MetadataValue::from_static("true"));
+            logged
+        }
         CallError::DeadlineExceeded => Status::deadline_exceeded("context deadline exceeded"),
         CallError::OverQuota(quota) => Status::resource_exhausted(format!(
             "folkmoot: write exceeds the quota of a prefix, delete keys below it or raise the quota: \

@@ -159,10 +159,11 @@ impl NodeHandle {
         let counted = self.metrics.proposal(command.kind, since);
         let result = self.core.submit(arrived, |slot| Input::Propose { slot, command }).await;
         if !matches!(result, Err(WaitEnd::Expired)) {
-            counted.answered(result.is_ok());
+            counted.answered(!matches!(result, Err(_) | Ok(Reply::Rejected(_))));
         }
 
         match result {
+            Ok(Reply::Rejected(error)) => Err(CallError::Logged(error)),
             Ok(reply) => Ok(reply),
             Err(WaitEnd::Failed(error)) => Err(CallError::Request(error)),
             Err(WaitEnd::Expired) if self.status().leader().is_none() => Err(CallError::DeadlineExceeded),
