@@ -22,6 +22,7 @@ use super::status::{self, Fault};
 use super::token::UsedToken;
 use super::unary_channel::{self, Method, TimedOut};
 use super::verdict::NO_RESPONSE;
+use super::write_ids::{Next, ReturnsRecords, Write};
 use crate::backoff::Backoff;
 use crate::error::{Error, ErrorKind, Result};
 use crate::outage::{self, RequestTimer};
@@ -76,7 +77,8 @@ impl Connections {
         };
 
         let timer = RequestTimer::start();
-        let response = runtime::within(&self.handle, self.attempts(call, ChannelKind::General, send)).await;
+        let response =
+            runtime::within(&self.handle, self.attempts(call, ChannelKind::General, None, send)).await;
         timer.finish(response)
     }
 
@@ -85,7 +87,7 @@ impl Connections {
         &self,
         call: CallOptions,
         method: Method,
-        request: &(impl Message + NeedsPermissions),
+        request: &(impl Message + NeedsPermissions + ReturnsRecords),
     ) -> Result<R>
     where
         R: HasHeader + Message + Default,
@@ -93,15 +95,22 @@ impl Connections {
         self.check()?;
 
         let message = unary_channel::framed(request);
+        let write = (call.safety == Safety::Once).then(|| self.write_ids.begin(request.returns_records()));
+        let write = write.as_ref();
         let send = |link: Arc<Link>, token, limit| {
             let message = message.clone();
             async move {
-                link.kv_channel.call(method, message, &token, &self.secret, self.until_limit(limit)).await
+                let give_up = self.until_write_limit(limit, write);
+                link.kv_channel.call(method, message, &token, &self.secret, write, give_up).await
             }
         };
 
         let timer = RequestTimer::start();
-        let response = runtime::within(&self.handle, self.attempts(call, ChannelKind::Kv, send)).await;
+        let mut response =
+            runtime::within(&self.handle, self.attempts(call, ChannelKind::Kv, write, send)).await;
+        if write.is_some_and(Write::is_in_doubt) {
+            response = response.map_err(|error| ambiguous(error).with_maybe_applied(true));
+        }
         // Idempotent writes come from recipes, and include records that a role need not permit.
         if let Err(error) = &response
             && call.safety != Safety::Idempotent
@@ -146,6 +155,7 @@ impl Connections {
         &self,
         call: CallOptions,
         kind: ChannelKind,
+        write: Option<&Write<'_>>,
         send: impl Fn(Arc<Link>, UsedToken, AttemptLimit) -> F,
     ) -> Result<R>
     where
@@ -175,8 +185,10 @@ impl Connections {
             // Classify the failure, and record the member's health. A response leaves the iteration here.
             let fault;
             let error;
+            let next;
             match reply {
                 Ok(Ok(response)) => {
+                    write.inspect(|write| write.answered());
                     if call.needs_leader() {
                         self.served(index);
                     } else {
@@ -203,6 +215,7 @@ impl Connections {
                 }
                 Ok(Err(status)) => {
                     fault = status::fault(&status);
+                    next = write.map(|write| write.failed(Some(&status), fault.may_have_written()));
                     let has_connection_failed = matches!(fault, Fault::NotSent | Fault::Broken);
                     if has_connection_failed {
                         self.failed(index);
@@ -244,6 +257,7 @@ impl Connections {
                         false => "member did not accept the request in time",
                     };
                     fault = if was_sent { Fault::Ambiguous } else { Fault::NotSent };
+                    next = write.map(|write| write.failed(None, was_sent));
                     let kind =
                         if has_left_member { ErrorKind::Unavailable } else { ErrorKind::DeadlineExceeded };
                     error = Error::new(kind, text).at(&link.name);
@@ -257,14 +271,24 @@ impl Connections {
                 self.outage_log.served();
             }
 
-            let may_have_written =
-                matches!(fault, Fault::Broken | Fault::Ambiguous) && call.safety != Safety::Read;
-            if may_have_written {
+            // An answer from the log ends the doubt about a write with an id.
+            retries.is_in_doubt &= next.is_none_or(|next| next == Next::Repeat);
+            if fault.may_have_written() && call.safety != Safety::Read {
                 self.lost_responses.fetch_add(1, Ordering::AcqRel);
                 retries.is_in_doubt = true;
             }
 
             match (fault, call.safety) {
+                _ if next == Some(Next::NewId) => {}
+                _ if next == Some(Next::Repeat) && fault != Fault::Token => {
+                    // Another member may know the outcome, or have other limits.
+                    retries.refused_repeats += usize::from(!fault.is_unavailability());
+                    if retries.refused_repeats > self.member_count() {
+                        return Err(error);
+                    }
+                    retries.failed_at(index, error);
+                    retries.pause().await;
+                }
                 (Fault::Refused, _) => return Err(error),
                 // A denial is final, unless the call was sent without a token although the client has credentials.
                 (Fault::Denied, _) if !self.lacks_login(&token) => return Err(error),
@@ -311,6 +335,18 @@ impl Connections {
         match verdict {
             Some(verdict) => self.until_given_up(index, verdict, timeout).await,
             None => tokio::time::sleep(timeout).await,
+        }
+    }
+
+    /// Like [`Self::until_limit`]. A write that another member can answer as well leaves a member that is only late.
+    async fn until_write_limit(&self, limit: AttemptLimit, write: Option<&Write<'_>>) {
+        let Some(write) = write.filter(|_| limit.verdict.is_some()) else {
+            return self.until_limit(limit).await;
+        };
+        let until = Instant::now() + limit.timeout;
+        self.until_given_up(limit.index, Verdict::Late, limit.timeout).await;
+        if !write.may_leave_early() {
+            Box::pin(self.until_judged_or(limit.index, Verdict::Silent, until)).await;
         }
     }
 
@@ -369,6 +405,8 @@ struct Retries {
     avoid: Option<usize>,
     last_error: Option<Error>,
     stale_responses: usize,
+    /// Refusals of a write with an id, after an attempt without an answer.
+    refused_repeats: usize,
     /// Number of token renewals.
     renewals: u32,
     /// Whether the response to a write attempt was lost.
@@ -387,6 +425,7 @@ impl Retries {
             avoid: None,
             last_error: None,
             stale_responses: 0,
+            refused_repeats: 0,
             renewals: 0,
             is_in_doubt: false,
             refusers: BTreeSet::new(),

@@ -20,6 +20,7 @@ use super::pool::Pool;
 use super::revision_tracker::{Consistency, Freshness, Mark, RevisionTracker};
 use super::roster::Roster;
 use super::token::{TokenStore, UsedToken};
+use super::write_ids::WriteIds;
 use crate::error::{Error, Result};
 use crate::outage::OutageLog;
 use crate::runtime;
@@ -33,6 +34,7 @@ pub(crate) struct Connections {
     pub handle: Handle,
     pub options: Options,
     pub(super) secret: ClientSecret,
+    pub(super) write_ids: WriteIds,
     pub dialer: Dialer,
     /// Connections to members, starting with the configured endpoints. The list is append-only, so indexes stay valid
     /// for the client's lifetime.
@@ -84,6 +86,7 @@ impl Connections {
 
         let connections = Arc::new_cyclic(|this| Self {
             secret: ClientSecret::new(options.client_secret),
+            write_ids: WriteIds::new(),
             pid: runtime::pid(),
             this: this.clone(),
             handle,

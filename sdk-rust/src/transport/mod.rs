@@ -1,7 +1,7 @@
 //! Calls to members: selection of the member, token, timeouts and retries.
 //!
 //! This layer distinguishes calls only by their [`Safety`]: reads, retryable writes and non-retryable writes. If the
-//! response to a non-retryable write is lost, the call fails with `Ambiguous`.
+//! response to a non-retryable write is lost, the call fails with `Ambiguous`, unless the write has an id.
 
 mod attempts;
 mod batching;
@@ -33,6 +33,7 @@ pub(crate) mod tls;
 mod token;
 mod unary_channel;
 mod verdict;
+mod write_ids;
 
 pub(crate) use self::call::{CallOptions, Safety};
 pub(crate) use self::client_secret::ClientSecret;

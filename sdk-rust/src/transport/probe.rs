@@ -168,7 +168,8 @@ impl Connections {
             }
             let message = unary_channel::framed(&message);
             let never = future::pending();
-            let response = link.kv_channel.call(Method::Probe, message, &None, &self.secret, never).await;
+            let response =
+                link.kv_channel.call(Method::Probe, message, &None, &self.secret, None, never).await;
             outcome(response.expect("is never given up").map(|_: pb::RangeResponse| ()))
         };
 

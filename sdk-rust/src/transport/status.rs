@@ -32,6 +32,11 @@ impl Fault {
     pub fn is_unavailability(self) -> bool {
         matches!(self, Self::NotSent | Self::Broken | Self::Busy | Self::Ambiguous)
     }
+
+    /// Returns whether a write may have been applied in spite of this failure.
+    pub fn may_have_written(self) -> bool {
+        matches!(self, Self::Broken | Self::Ambiguous)
+    }
 }
 
 /// Returns the innermost source of an error. The outer errors only state that a call failed.

@@ -15,6 +15,7 @@ use std::task::{Poll, ready};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use folkmoot_proto::etcdserverpb as pb;
 use folkmoot_proto::framing::{self, PREFIX_BYTES, Prefix, UNCOMPRESSED};
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, Shared};
@@ -36,6 +37,7 @@ use super::client_secret::ClientSecret;
 use super::endpoint::{CONNECTION_WINDOW_BYTES, PING_INTERVAL, PING_TIMEOUT, USER_AGENT, WINDOW_BYTES};
 use super::status::ClosedEarly;
 use super::token::UsedToken;
+use super::write_ids::{IdSupport, QUESTION, WRITE_HEADER, Write};
 use crate::trace::{self, TraceParent};
 
 pub(super) type BoxError = Box<dyn StdError + Send + Sync>;
@@ -98,6 +100,9 @@ struct Http2Connection {
     is_over: AtomicBool,
     /// Whether a call was sent since the last ping.
     is_used: AtomicBool,
+    id_support: Mutex<IdSupport>,
+    /// Held while a write asks for the position, so that one answer serves all that wait.
+    asking: tokio::sync::Mutex<()>,
 }
 
 impl Http2Connection {
@@ -108,6 +113,8 @@ impl Http2Connection {
             permit_count: AtomicUsize::new(0),
             is_over: false.into(),
             is_used: false.into(),
+            id_support: Mutex::default(),
+            asking: tokio::sync::Mutex::default(),
         }
     }
 
@@ -142,6 +149,24 @@ impl Http2Connection {
         // The member may have raised its limit in the meantime: release the new permits to the other waiters.
         self.adjust_permits();
         Ok(permit)
+    }
+
+    /// Hands a request to `h2`. After an error, it was not sent.
+    async fn send(
+        &self,
+        request: http::Request<()>,
+        message: Bytes,
+    ) -> Result<(SemaphorePermit<'_>, ResponseFuture), BoxError> {
+        let permit = self.permit().await?;
+        let mut requests = self.requests.clone();
+        poll_fn(|cx| requests.poll_ready(cx)).await?;
+        // The flags mean "end of stream": false for the headers, true for the only message.
+        let (response, mut body) = requests.send_request(request, false)?;
+        // h2 buffers the data until flow control allows sending it. If the stream has already ended, the response future
+        // reports the error.
+        let _ = body.send_data(message, true);
+        self.is_used.store(true, Ordering::Relaxed);
+        Ok((permit, response))
     }
 }
 
@@ -205,18 +230,19 @@ impl UnaryChannel {
     ///
     /// # Cancel safety
     /// Dropping the future cancels the call at the member.
-    pub async fn call<R: Message + Default>(
+    pub(super) async fn call<R: Message + Default>(
         &self,
         method: Method,
         message: Bytes,
         token: &UsedToken,
         secret: &ClientSecret,
+        write: Option<&Write<'_>>,
         give_up: impl Future<Output = ()>,
     ) -> Result<Result<R, Status>, TimedOut> {
         let mut was_sent = false;
         tokio::select! {
             biased;
-            response = self.await_response(method, message, token, secret, &mut was_sent) => return Ok(response),
+            response = self.await_response(method, message, token, secret, write, &mut was_sent) => return Ok(response),
             () = give_up => {}
         }
         Err(TimedOut { was_sent })
@@ -230,28 +256,37 @@ impl UnaryChannel {
         message: Bytes,
         token: &UsedToken,
         secret: &ClientSecret,
+        write: Option<&Write<'_>>,
         was_sent: &mut bool,
     ) -> Result<R, Status> {
         // The connection may have ended unnoticed. In that case nothing is sent, so retry on a new connection.
         loop {
             let (http2, is_new) = self.connection().await.map_err(failed)?;
-            let sent = async {
-                let permit = http2.permit().await?;
-                let mut requests = http2.requests.clone();
-                poll_fn(|cx| requests.poll_ready(cx)).await?;
-                // The flags mean "end of stream": false for the headers, true for the only message.
-                let (response, mut body) =
-                    requests.send_request(self.request(method, token, secret), false)?;
-                // h2 buffers the data until flow control allows sending it. If the stream has already ended, the
-                // response future reports the error.
-                let _ = body.send_data(message.clone(), true);
-                Ok::<_, BoxError>((permit, response))
-            };
+            let mut request = self.request(method, token, secret);
+            let mut sent = Ok(());
+            if let Some(write) = write {
+                if write.needs_position(&http2.id_support.lock()) {
+                    sent = Box::pin(self.ask_position(&http2, write, secret)).await;
+                }
+                if sent.is_ok() {
+                    request.headers_mut().insert(&WRITE_HEADER, write.header(&http2.id_support.lock())?);
+                }
+            } else if method != Method::Probe && http2.id_support.lock().wants_refresh() {
+                request.headers_mut().insert(&WRITE_HEADER, QUESTION);
+            }
 
-            match sent.await {
+            let has_asked = request.headers().contains_key(&WRITE_HEADER);
+            let sent = match sent {
+                Ok(()) => http2.send(request, message.clone()).await,
+                Err(error) => Err(error),
+            };
+            match sent {
                 Ok((_permit, response)) => {
                     *was_sent = true;
-                    http2.is_used.store(true, Ordering::Relaxed);
+                    let response = response.await.map_err(lost)?;
+                    if has_asked {
+                        http2.id_support.lock().update(response.headers());
+                    }
                     return receive(response).await;
                 }
                 Err(error) => {
@@ -263,6 +298,35 @@ impl UnaryChannel {
                 }
             }
         }
+    }
+
+    /// Finds out whether ids arrive on a connection, and the member's position. Errors have that position too.
+    async fn ask_position(
+        &self,
+        http2: &Http2Connection,
+        write: &Write<'_>,
+        secret: &ClientSecret,
+    ) -> Result<(), BoxError> {
+        let _asking = http2.asking.lock().await;
+        if !write.needs_position(&http2.id_support.lock()) {
+            return Ok(());
+        }
+
+        let mut request = self.request(Method::Probe, &None, secret);
+        request.headers_mut().insert(&WRITE_HEADER, QUESTION);
+        let message = pb::RangeRequest {
+            key: vec![0].into(),
+            count_only: true,
+            serializable: true,
+            ..Default::default()
+        };
+        let (_permit, response) = http2.send(request, framed(&message)).await?;
+        let response = response.await?;
+        http2.id_support.lock().update(response.headers());
+
+        // An unread response would reset its stream, and count as cancelled.
+        let _ = receive::<pb::RangeResponse>(response).await;
+        Ok(())
     }
 
     /// Returns the HTTP/2 head of a call, with the token and the parent span if there are any.
@@ -468,8 +532,8 @@ fn from_http_status(status: StatusCode) -> Status {
 }
 
 /// Reads a response: its headers, its one message and the gRPC status in its trailers.
-async fn receive<R: Message + Default>(response: ResponseFuture) -> Result<R, Status> {
-    let (head, mut body) = response.await.map_err(lost)?.into_parts();
+async fn receive<R: Message + Default>(response: http::Response<RecvStream>) -> Result<R, Status> {
+    let (head, mut body) = response.into_parts();
     // A call that fails at once has its status in the headers, and no body.
     match outcome(head.headers) {
         Some(Err(status)) => return Err(status),

@@ -63,18 +63,18 @@ impl Connections {
         let until = Instant::now() + timeout;
         sleep(timeout.min(LATE_AFTER)).await;
 
-        let judged = async {
-            while Instant::now() < until {
-                self.doubt(index);
-                if timeout_at(until.min(Instant::now() + RECHECK_INTERVAL), self.until_judged(index, verdict))
-                    .await
-                    .is_ok()
-                {
-                    return;
-                }
+        Box::pin(self.until_judged_or(index, verdict, until)).await;
+    }
+
+    /// Has a member checked again and again, until it has this verdict or the time `until` has come.
+    pub(super) async fn until_judged_or(&self, index: usize, verdict: Verdict, until: Instant) {
+        while Instant::now() < until {
+            self.doubt(index);
+            let recheck_at = until.min(Instant::now() + RECHECK_INTERVAL);
+            if timeout_at(recheck_at, self.until_judged(index, verdict)).await.is_ok() {
+                return;
             }
-        };
-        Box::pin(judged).await;
+        }
     }
 
     /// Awaits the response to a request that can be repeated. Returns `None` after `timeout`, or if the member is late.

@@ -22,3 +22,4 @@ mod session;
 mod silent_members;
 mod tls;
 mod watch;
+mod write_ids;

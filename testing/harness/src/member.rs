@@ -92,6 +92,8 @@ pub struct Settings {
     pub joins: bool,
     /// Further flags.
     pub flags: Vec<String>,
+    /// Further environment variables.
+    pub environment: Vec<(&'static str, &'static str)>,
 }
 
 impl Settings {
@@ -116,6 +118,7 @@ impl Settings {
             token: "etcd-cluster".into(),
             joins: false,
             flags: Vec::new(),
+            environment: Vec::new(),
         }
     }
 
@@ -146,6 +149,7 @@ impl Settings {
         }
         let client = self.client_url();
         command
+            .envs(self.environment.iter().copied())
             .args(["--name", &self.name])
             .arg("--data-dir")
             .arg(&self.data_dir)

@@ -123,6 +123,7 @@ async fn echo_put(channel: &UnaryChannel, request: &PutRequest) -> Result<PutReq
         framed(request),
         &None,
         &secret,
+        None,
         tokio::time::sleep(Duration::from_secs(60)),
     );
     call.await.expect("the call ends")
@@ -477,6 +478,7 @@ async fn a_timed_out_call_reports_whether_it_was_sent() {
             framed(&request),
             &None,
             &secret,
+            None,
             tokio::time::sleep(Duration::from_millis(ms)),
         )
     };
@@ -496,7 +498,7 @@ async fn a_call_to_a_member_that_has_never_responded_is_not_sent() {
 
     let secret = ClientSecret::new(1);
     let response =
-        channel.call::<PutRequest>(Method::Put, framed(&request("")), &None, &secret, give_up).await;
+        channel.call::<PutRequest>(Method::Put, framed(&request("")), &None, &secret, None, give_up).await;
 
     assert_eq!(response.unwrap_err(), TimedOut { was_sent: false });
 }
