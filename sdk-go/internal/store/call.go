@@ -42,6 +42,8 @@ type call struct {
 	isLocal bool
 	isLogin bool
 	isProbe bool
+	// writeID is the id of a write, or the question for the position.
+	writeID string
 	// bytesMax limits the response; 0 means half a view. The error names key.
 	bytesMax int
 	key      []byte
@@ -55,6 +57,8 @@ type attempts struct {
 	store    *Store
 	deadline time.Time
 	avoid    *member
+	// write is nil unless the call can have an id.
+	write *write
 	// last is the latest failure, which explains more than a timeout.
 	last       *Error
 	isInDoubt  bool
@@ -82,8 +86,13 @@ func (s *Store) invoke(ctx context.Context, c call, request, response any) error
 	defer cancel()
 
 	start := time.Now()
-	state := attempts{call: c, store: s, deadline: start.Add(s.RequestTimeout())}
+	state := attempts{call: c, store: s, deadline: start.Add(s.RequestTimeout()), write: s.newWrite(c, request)}
+	defer state.write.close()
 	err := state.run(ctx, request, response)
+	// A write keeps its id only while an attempt may still be applied.
+	if err != nil && state.write.hasID() && ctx.Err() == nil && err.Code != DeadlineExceeded {
+		err.Code = Ambiguous
+	}
 
 	hasMetOutage := err != nil && IsOutage(err) && (ctx.Err() == nil || state.last != nil)
 	// A refusal explains a failure of a leader's work. The idempotent writes of recipes include optional records.
@@ -163,6 +172,10 @@ func (a *attempts) try(ctx context.Context, request, response any) (isFinal bool
 	limited, cancel := context.WithTimeout(ctx, a.timeout())
 	defer cancel()
 	failed := a.send(limited, m, used, request, response)
+	if a.write.hasID() && a.isRefusalOfID(failed) {
+		s.responded(m)
+		return a.refusals > len(s.pool.all()), failed.err
+	}
 
 	if failed != nil && failed.fault.isUnavailability() {
 		// The member has the deadline too, and its error can arrive before the local timer fires.
@@ -196,16 +209,57 @@ func (a *attempts) try(ctx context.Context, request, response any) (isFinal bool
 	return a.responded(response, before)
 }
 
+// isRefusalOfID takes the result of an attempt with an id. It reports a refusal that says nothing about the write.
+func (a *attempts) isRefusalOfID(failed *failure) bool {
+	if failed == nil || failed.isLogged {
+		a.isInDoubt = false
+	}
+	if a.isInDoubt {
+		// Another member may know the outcome, or have other limits.
+		isRefused := failed.fault == refused || failed.fault == denied
+		if isRefused {
+			a.refusals++
+		}
+		return isRefused
+	}
+
+	if failed == nil || failed.fault != unanswered {
+		a.write.close()
+	}
+	isRefused := failed != nil && failed.err.Message == writeUnknown
+	if isRefused {
+		a.write.idRefusals++
+	}
+	return isRefused
+}
+
 // send makes one attempt, and gives it up once the client has a bad enough verdict on its member.
 func (a *attempts) send(ctx context.Context, m *member, used *token, request, response any) *failure {
+	channel, err := a.store.acquireLink(m)
+	if err != nil {
+		return cannotConnect(m, err)
+	}
+	defer channel.release()
+
+	a.writeID = ""
+	if a.write != nil {
+		if failed := a.write.prepare(ctx, a.store, m, channel); failed != nil {
+			return failed
+		}
+		a.writeID = cmp.Or(a.write.id, question)
+	} else if strings.HasPrefix(a.method, "/etcdserverpb.KV/") && channel.wantsPosition() {
+		a.writeID = question
+	}
+
+	// A write leaves a member that is only late if another member can answer it as well.
 	least := late
-	if a.safety == once {
+	if a.safety == once && (!a.write.hasID() || a.write.returnsRecords) {
 		least = silent
 	}
 	ctx, cancel := a.store.whileTrusted(ctx, m, least)
 	defer cancel()
 
-	failed := a.store.send(ctx, m, a.call, used, request, response)
+	failed := a.store.sendOn(ctx, m, channel, a.call, used, request, response)
 	if failed != nil && failed.status == codes.Canceled && context.Cause(ctx) == errLeft {
 		return leftMember(m, failed.fault)
 	}
@@ -232,7 +286,7 @@ func (a *attempts) unavailable(m *member, failed *failure, sent time.Time, isCut
 		a.store.lostResponses.Add(1)
 		a.isInDoubt = true
 	}
-	isFinal = a.isInDoubt && a.safety == once
+	isFinal = a.isInDoubt && a.safety == once && !a.write.hasID()
 
 	if !isCutShort {
 		a.store.unserved(m, sent, copyOf(failed.err))
@@ -284,6 +338,9 @@ func (s *Store) outgoing(ctx context.Context, c call, used *token) context.Conte
 	if c.isProbe {
 		headers[probeHeader] = "true"
 	}
+	if c.writeID != "" {
+		headers[writeHeader] = c.writeID
+	}
 	if !c.isLocal {
 		// A member without a leader then rejects the request at once, and certainly does not apply it (C-6).
 		headers[rpctypes.MetadataRequireLeaderKey] = rpctypes.MetadataHasLeader
@@ -305,19 +362,28 @@ func (s *Store) send(ctx context.Context, m *member, c call, used *token, reques
 		return cannotConnect(m, err)
 	}
 	defer channel.release()
+	return s.sendOn(ctx, m, channel, c, used, request, response)
+}
 
+func (s *Store) sendOn(ctx context.Context, m *member, channel *link, c call, used *token, request, response any) *failure {
 	// gRPC names the peer only if a connection has taken the request.
 	var receiver peer.Peer
 	// A response exists both encoded and decoded.
 	bytesMax := cmp.Or(c.bytesMax, s.ViewBytesMax()/2)
 	options := []grpc.CallOption{grpc.Peer(&receiver), grpc.MaxCallRecvMsgSize(bytesMax), grpc.WaitForReady(false)}
 	options = append(options, c.options...)
-	err = channel.Invoke(s.outgoing(ctx, c, used), c.method, request, response, options...)
+	var header, trailer metadata.MD
+	if c.writeID != "" {
+		options = append(options, grpc.Header(&header), grpc.Trailer(&trailer))
+	}
+	err := channel.Invoke(s.outgoing(ctx, c, used), c.method, request, response, options...)
+	channel.notePosition(header, trailer)
 	if err == nil {
 		return nil
 	}
 
 	failed := classify(err, receiver.Addr != nil, m.name)
+	failed.isLogged = len(trailer[loggedHeader]) > 0
 	text := failed.err.Message
 	if failed.status == codes.ResourceExhausted && strings.HasSuffix(text, fmt.Sprintf("vs. %d)", bytesMax)) {
 		failed.err = TooLarge(c.key, bytesMax)

@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"net"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -46,6 +47,8 @@ type fakeCluster struct {
 	keepalives  atomic.Int64
 	watchedFrom atomic.Int64
 	headers     atomic.Pointer[metadata.MD]
+	// takesIDs makes the members answer the question for their position.
+	takesIDs atomic.Bool
 }
 
 // natConn drops its data in silence after the next reset of a NAT.
@@ -76,6 +79,9 @@ type fakeMember struct {
 	delay        atomic.Int64
 	isLeaderless atomic.Bool
 	puts         atomic.Int64
+	// putID is the id of the last put, and putError the answer to each.
+	putID    atomic.Pointer[string]
+	putError atomic.Pointer[error]
 	// lag is the number of revisions that its watches lack.
 	lag          atomic.Int64
 	watches      atomic.Int64
@@ -185,12 +191,33 @@ func (m *fakeMember) Status(ctx context.Context, _ *pb.StatusRequest) (*pb.Statu
 	return &pb.StatusResponse{Version: "3.6.0"}, m.admit(ctx)
 }
 
+// tellPosition reports whether the request asks for the position.
+func (m *fakeMember) tellPosition(ctx context.Context) bool {
+	asks := len(metadata.ValueFromIncomingContext(ctx, writeHeader)) > 0
+	if asks && m.cluster.takesIDs.Load() {
+		_ = grpc.SetHeader(ctx, metadata.Pairs(positionHeader, "5.6"))
+	}
+	return asks
+}
+
 func (m *fakeMember) Put(ctx context.Context, _ *pb.PutRequest) (*pb.PutResponse, error) {
 	m.puts.Add(1)
+	m.tellPosition(ctx)
+	m.putID.Store(new(strings.Join(metadata.ValueFromIncomingContext(ctx, writeHeader), "")))
+	if err := m.putError.Load(); err != nil {
+		if errors.Is(*err, rpctypes.ErrGRPCLeaseNotFound) {
+			_ = grpc.SetTrailer(ctx, metadata.Pairs(loggedHeader, "true"))
+		}
+		return nil, *err
+	}
 	return &pb.PutResponse{Header: m.header()}, m.admit(ctx)
 }
 
 func (m *fakeMember) Range(ctx context.Context, _ *pb.RangeRequest) (*pb.RangeResponse, error) {
+	// The question for the position needs neither a disk nor a quorum, so it has no delay.
+	if m.tellPosition(ctx) && len(metadata.ValueFromIncomingContext(ctx, probeHeader)) > 0 {
+		return &pb.RangeResponse{}, nil
+	}
 	header := m.header()
 	return &pb.RangeResponse{Header: header, Kvs: []*KeyValue{{Key: []byte("k"), ModRevision: header.Revision}}}, m.admit(ctx)
 }

@@ -31,6 +31,9 @@ type link struct {
 	// users counts calls and streams, and the member while this is its current link.
 	users  atomic.Int64
 	unused chan struct{}
+	// position is nil until a call has asked for it. asking admits one such question at a time.
+	position atomic.Pointer[position]
+	asking   chan struct{}
 }
 
 func (l *link) release() {
@@ -87,7 +90,7 @@ func (s *Store) adopt(channel *grpc.ClientConn, err error) (*link, error) {
 	if err != nil {
 		return nil, err
 	}
-	opened := &link{ClientConn: channel, created: time.Now(), unused: make(chan struct{})}
+	opened := &link{ClientConn: channel, created: time.Now(), unused: make(chan struct{}), asking: make(chan struct{}, 1)}
 	opened.users.Store(1)
 
 	isOpen := s.Go(func(ctx context.Context) {

@@ -31,6 +31,8 @@ type failure struct {
 	fault  fault
 	status codes.Code
 	err    *Error
+	// isLogged is set for an error from the log, which holds for all attempts of a write.
+	isLogged bool
 	// loginErr is set if the login after the end of a stream has failed.
 	loginErr error
 }

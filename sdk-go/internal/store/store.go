@@ -47,7 +47,8 @@ type connections struct {
 	ctx     context.Context
 	cancel  context.CancelCauseFunc
 	// secret proves that this client has granted a lease, whichever user it logs in as (S-17).
-	secret string
+	secret   string
+	writeIDs writeIDs
 
 	pool          pool
 	login         login

@@ -1,0 +1,70 @@
+package store
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+)
+
+// putAtSilentMember puts until the first member, which never responds, has got an attempt. The others answer with an error
+// from then on, unless it is nil.
+func putAtSilentMember(c *fakeCluster, answer error) (time.Duration, error) {
+	c.takesIDs.Store(true)
+	for c.members[2].puts.Load() == 0 || c.members[1].puts.Load() == 0 || c.members[0].puts.Load() == 0 {
+		equal(c.t, c.put(), nil)
+	}
+	for before := c.members[2].puts.Load(); c.members[2].puts.Load() == before; {
+		equal(c.t, c.put(), nil)
+	}
+
+	c.members[0].delay.Store(forever)
+	if answer != nil {
+		c.members[1].putError.Store(&answer)
+		c.members[2].putError.Store(&answer)
+	}
+	start := time.Now()
+	err := c.put()
+	return time.Since(start), err
+}
+
+func TestC3_AWriteWithAnIDLeavesASilentMemberWithinASecondAndKeepsItsID(t *testing.T) {
+	withCluster(t, 3, Options{}, func(t *testing.T, c *fakeCluster) {
+		duration, err := putAtSilentMember(c, nil)
+
+		equal(t, err, nil)
+		equal(t, duration > lateAfter && duration < time.Second, true)
+		first := *c.members[0].putID.Load()
+		equal(t, strings.HasSuffix(first, ".5.6"), true)
+		equal(t, *c.members[1].putID.Load() == first || *c.members[2].putID.Load() == first, true)
+		equal(t, len(c.writeIDs.open), 0)
+	})
+}
+
+func TestC3_AfterALostAnswerOnlyAnErrorFromTheLogIsDefinite(t *testing.T) {
+	for answer, code := range map[error]Code{
+		rpctypes.ErrGRPCLeaseNotFound:                        LeaseNotFound,
+		rpctypes.ErrGRPCNoSpace:                              Ambiguous,
+		rpctypes.ErrGRPCPermissionDenied:                     Ambiguous,
+		status.Error(codes.FailedPrecondition, writeUnknown): Ambiguous,
+	} {
+		withCluster(t, 3, Options{}, func(t *testing.T, c *fakeCluster) {
+			_, err := putAtSilentMember(c, answer)
+			equal(t, fails(t, err, code).MaybeApplied, code == Ambiguous)
+		})
+	}
+}
+
+func TestC3_AWriteWhoseIDsAreRefusedGoesWithoutOne(t *testing.T) {
+	withCluster(t, 1, Options{}, func(t *testing.T, c *fakeCluster) {
+		c.takesIDs.Store(true)
+		c.members[0].putError.Store(new(status.Error(codes.FailedPrecondition, writeUnknown)))
+
+		equal(t, fails(t, c.put(), FailedPrecondition).MaybeApplied, false)
+		equal(t, c.members[0].puts.Load(), idRefusalsMax+1)
+		equal(t, *c.members[0].putID.Load(), question)
+	})
+}
