@@ -76,7 +76,7 @@ func (p *picker) put(instance Instance) {
 	at, exists := p.find(instance.ID)
 	var oldWeight uint32
 	if exists {
-		oldWeight = p.hosts[at].instance.Weight
+		oldWeight = p.hosts[at].weight
 	}
 
 	switch {
@@ -87,13 +87,15 @@ func (p *picker) put(instance Instance) {
 	}
 	p.hosts[at].instance = &instance
 	p.hosts[at].addr = instance.Addr()
+	p.hosts[at].health = instance.Health
+	p.hosts[at].weight = instance.Weight
 	p.reweigh(p.hosts[at], oldWeight, instance.Weight)
 }
 
 func (p *picker) remove(id string) {
 	if at, exists := p.find(id); exists {
 		p.version++
-		p.reweigh(p.hosts[at], p.hosts[at].instance.Weight, 0)
+		p.reweigh(p.hosts[at], p.hosts[at].weight, 0)
 		p.hosts = slices.Delete(p.hosts, at, at+1)
 	}
 }
@@ -144,7 +146,7 @@ func (p *picker) admitted(rank func(addr string) int, now time.Time) []*host {
 	if len(hosts) == 0 {
 		return nil
 	}
-	if len(notEjected(hosts, now)) == 0 {
+	if !slices.ContainsFunc(hosts, func(h *host) bool { return !h.isEjected(now) }) {
 		hosts = append(hosts, notEjected(p.withHealth(Degraded), now)...)
 	}
 	if rank != nil {
@@ -182,7 +184,7 @@ func (p *picker) usable() []*host {
 
 func (p *picker) withHealth(wanted ...Health) []*host {
 	return where(p.hosts, func(h *host) bool {
-		return h.instance.Weight > 0 && slices.Contains(wanted, h.instance.Health)
+		return h.weight > 0 && slices.Contains(wanted, h.health)
 	})
 }
 

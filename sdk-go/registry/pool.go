@@ -29,7 +29,7 @@ func (p *pool) weightedRandom(random *rand.Rand) *host {
 	if p.sums == nil {
 		var sum uint64
 		for _, h := range p.hosts {
-			sum += uint64(h.instance.Weight)
+			sum += uint64(h.weight)
 			p.sums = append(p.sums, sum)
 		}
 	}
@@ -55,7 +55,7 @@ func (p *pool) byKey(ring *hashRing, key string) *host {
 		p.byHash = make(map[uint64]*host, len(p.hosts))
 		for _, h := range p.hosts {
 			p.byHash[h.idHash] = h
-			p.ringBits |= 1 << ringOf(h.instance.Weight)
+			p.ringBits |= 1 << ringOf(h.weight)
 		}
 	}
 	return ring.find(key, p.ringBits, p.byHash)

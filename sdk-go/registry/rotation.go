@@ -1,9 +1,6 @@
 package registry
 
-import (
-	"cmp"
-	"container/heap"
-)
+import "container/heap"
 
 // period is far above the greatest weight, so that rounding doesn't change a share.
 const period = 1 << 62
@@ -46,7 +43,7 @@ func newRotation(hosts []*host, last tick) rotation {
 	for index, h := range hosts {
 		t := &turns[index]
 		t.candidate = index
-		t.weight = uint64(h.instance.Weight)
+		t.weight = uint64(h.weight)
 		t.stride = period / t.weight
 		t.phase = t.stride / uint64(2*len(hosts)) * uint64(2*index+1)
 
@@ -75,7 +72,10 @@ func (r rotation) Swap(i, j int) { r[i], r[j] = r[j], r[i] }
 func (r rotation) Less(i, j int) bool {
 	a := &r[i]
 	b := &r[j]
-	return cmp.Or(cmp.Compare(a.round, b.round), cmp.Compare(a.offset, b.offset), a.candidate-b.candidate) < 0
+	if a.round != b.round {
+		return a.round < b.round
+	}
+	return a.offset < b.offset || (a.offset == b.offset && a.candidate < b.candidate)
 }
 
 // Push and Pop complete heap.Interface.

@@ -40,6 +40,9 @@ type host struct {
 	instance *Instance
 	addr     string
 	idHash   uint64
+	// Copies from instance. A scan after each change would otherwise follow a second pointer for each host.
+	health Health
+	weight uint32
 
 	openCalls      int
 	latencySeconds float64
@@ -82,7 +85,7 @@ func (h *host) load(now time.Time) float64 {
 	latency := max(h.latencySeconds*h.freshness(now), latencyMin.Seconds())
 	// An instance that fails immediately has no open calls, and would look like the least loaded one.
 	penalty := math.Pow(failureFactor, float64(min(h.failuresInRow, failuresMax)))
-	return float64(h.openCalls+1) * latency * penalty / float64(h.instance.Weight)
+	return float64(h.openCalls+1) * latency * penalty / float64(h.weight)
 }
 
 // record counts the result of a call.
