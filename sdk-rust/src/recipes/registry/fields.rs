@@ -8,6 +8,7 @@ use std::fmt;
 use serde::Deserialize;
 use serde::de::{Deserializer, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::Value;
+use serde_json::value::RawValue;
 
 /// A record in the format of etcd's naming package.
 #[derive(Debug, Default)]
@@ -139,7 +140,9 @@ impl<'de> Visitor<'de> for Metadata {
                     continue;
                 }
             };
-            *slot = map.next_value()?;
+            // JSON permits half a surrogate pair, and numbers beyond a float. Such a field counts as its text.
+            let json = map.next_value::<&RawValue>()?.get();
+            *slot = serde_json::from_str(json).unwrap_or_else(|_| Value::from(json));
         }
         Ok(self)
     }
@@ -194,6 +197,15 @@ mod tests {
     fn record() -> impl Strategy<Value = String> {
         let value = || select(VALUES).prop_map(str::to_owned);
         object(&["Addr", "Metadata", "Op"], prop_oneof![value(), object(NAMES, value())])
+    }
+
+    #[test]
+    fn r_7_a_field_that_cannot_be_represented_changes_no_other_field() {
+        for damage in [r#"{"note":"\ud83d"}"#, r#""\ud83d""#, "1E400"] {
+            let record =
+                format!(r#"{{"Addr":"h:1","Metadata":{{"attrs":{damage},"other":{damage},"weight":7}}}}"#);
+            assert_eq!(Instance::decode("n", "s", "i", record.as_bytes()).unwrap().weight, 7, "{record}");
+        }
     }
 
     proptest! {
