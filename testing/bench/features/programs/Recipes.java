@@ -1,4 +1,5 @@
 import com.google.gson.Gson;
+import com.google.gson.JsonObject;
 import io.etcd.jetcd.ByteSequence;
 import io.etcd.jetcd.KV;
 import io.etcd.jetcd.KeyValue;
@@ -70,9 +71,6 @@ public class Recipes {
 
     /** A held lock or leadership, with an id that no other holder has. */
     record Turn(Object id, Supplier<CompletableFuture<?>> release) {}
-
-    /** The part of an instance's record that the peer reads. */
-    record Address(String Addr) {}
 
     abstract static class Workloads {
         final int size;
@@ -363,7 +361,8 @@ public class Recipes {
         }
 
         static String address(KeyValue instance) {
-            return GSON.fromJson(instance.getValue().toString(StandardCharsets.UTF_8), Address.class).Addr();
+            return GSON.fromJson(instance.getValue().toString(StandardCharsets.UTF_8), JsonObject.class)
+                    .get("Addr").getAsString();
         }
 
         static ByteSequence bytes(String text) {
