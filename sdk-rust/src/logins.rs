@@ -9,9 +9,6 @@ use crate::client::Client;
 use crate::error::Result;
 use crate::transport::CallOptions;
 
-/// The name under which a client logs in with an API token.
-pub(crate) const TOKEN_LOGIN: &str = "token";
-
 /// The calls of [`Client::logins`]. On etcd, each fails with `FailedPrecondition`.
 #[derive(Clone, Copy)]
 pub struct Logins<'a> {

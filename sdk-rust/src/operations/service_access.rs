@@ -12,8 +12,8 @@ use rand::distr::{Alphanumeric, SampleString as _};
 use super::permissions::{self, RecipePermission};
 use crate::client::Client;
 use crate::error::{Error, ErrorKind, Result};
-use crate::logins::TOKEN_LOGIN;
 use crate::recipes::registry::Layout;
+use crate::transport::TOKEN_LOGIN;
 
 const NAME_BYTES_MAX: usize = 63;
 /// A token's name has at most 64 bytes, including the number that makes it unique.

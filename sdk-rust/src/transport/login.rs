@@ -17,12 +17,14 @@ use super::token::UsedToken;
 use super::verdict::NO_RESPONSE;
 use crate::backoff::Backoff;
 use crate::error::{Error, ErrorKind, Result};
-use crate::logins::TOKEN_LOGIN;
 use crate::runtime;
 
 /// Maximum number of token renewals per call. One is not always enough: another change to the users may invalidate the
 /// new token, and members do not all enable authentication at the same moment.
 pub(crate) const RENEWALS_MAX: u32 = 5;
+
+/// The name under which a client logs in with an API token.
+pub(crate) const TOKEN_LOGIN: &str = "token";
 
 /// Metadata with which Folkmoot names the user of an issuer's token or of an API token.
 const USER_HEADER: &str = "folkmoot-user";

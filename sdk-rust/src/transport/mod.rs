@@ -38,7 +38,7 @@ mod write_ids;
 pub(crate) use self::call::{CallOptions, Safety};
 pub(crate) use self::client_secret::ClientSecret;
 pub(crate) use self::connections::Connections;
-pub(crate) use self::login::RENEWALS_MAX;
+pub(crate) use self::login::{RENEWALS_MAX, TOKEN_LOGIN};
 pub(crate) use self::pool::Verdict;
 pub(crate) use self::revision_tracker::{Consistency, Freshness, Mark};
 pub use self::sockets::SocketSource;
