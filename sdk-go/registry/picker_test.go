@@ -180,7 +180,9 @@ func TestLB8_HealthIsIgnoredIfFewerThanHalfAreUsable(t *testing.T) {
 	} {
 		p := pickerOf(RoundRobin, 1, 1, 1, 1)
 		for index, health := range states {
-			p.hosts[index].instance.Health = health
+			changed := *p.hosts[index].instance
+			changed.Health = health
+			p.put(changed)
 		}
 		expect(t, picks(p, 4, testStart), want)
 	}
