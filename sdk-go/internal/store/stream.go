@@ -7,6 +7,7 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
 )
 
@@ -66,7 +67,9 @@ func openStream[Response any](ctx context.Context, s *Store, m *member, kind str
 
 	s.Go(func(storeCtx context.Context) {
 		failed := st.run(s, kind)
-		if failed.fault == badToken && kind.tokenLoginEnded != nil && s.hasAPIToken() {
+		// A caller's etcd client logs in for each stream, so the refusal of that login can be the first sign.
+		hasLoginEnded := failed.fault == badToken || failed.status == codes.Unauthenticated
+		if hasLoginEnded && kind.tokenLoginEnded != nil && s.hasAPIToken() {
 			select {
 			case kind.tokenLoginEnded <- struct{}{}:
 			case <-st.ctx.Done():

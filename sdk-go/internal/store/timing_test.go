@@ -2,6 +2,7 @@ package store
 
 import (
 	"context"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"sync"
@@ -12,6 +13,7 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.opentelemetry.io/otel/propagation"
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/metadata"
 )
 
@@ -217,6 +219,25 @@ func TestS18_ASlowPasswordDoesNotDelayTheLossOfASession(t *testing.T) {
 		c.members[0].stop()
 		c.members[0].start()
 		time.Sleep(revokedLeaseTTL - time.Second)
+
+		equal(t, CodeOf(session.Check()), SessionLost)
+	})
+}
+
+func TestS18_ACallersClientLosesItsSessionIfTheTokenIsRevokedWhileTheStreamIsDown(t *testing.T) {
+	withCluster(t, 1, Options{}, func(t *testing.T, c *fakeCluster) {
+		c.password.Store(new("first"))
+		dial := []grpc.DialOption{grpc.WithContextDialer(c.options.Dial)}
+		etcd := must(clientv3.New(clientv3.Config{Endpoints: []string{"m0:1"}, Username: "token", Password: "first", DialOptions: dial}))
+		defer etcd.Close()
+		s := must(New(Options{Etcd: etcd, Logger: slog.New(slog.DiscardHandler)}))
+		defer s.Close()
+		session := must(s.OpenSession(t.Context(), SessionOptions{TTL: time.Hour}))
+
+		c.password.Store(new("second"))
+		c.members[0].stop()
+		c.members[0].start()
+		time.Sleep(revokedLeaseTTL)
 
 		equal(t, CodeOf(session.Check()), SessionLost)
 	})
