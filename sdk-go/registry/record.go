@@ -124,7 +124,7 @@ func parseJSON(data []byte) any {
 	return valueOf(gjson.ParseBytes(data))
 }
 
-// valueOf returns what encoding/json does with UseNumber, in a third of its time.
+// valueOf returns what encoding/json does with UseNumber.
 func valueOf(parsed gjson.Result) any {
 	switch {
 	case parsed.IsObject():
