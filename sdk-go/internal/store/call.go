@@ -59,6 +59,8 @@ type attempts struct {
 	avoid    *member
 	// write is nil unless the call can have an id.
 	write *write
+	// before is what the client had seen when it sent the attempt that a response can belong to.
+	before mark
 	// last is the latest failure, which explains more than a timeout.
 	last       *Error
 	isInDoubt  bool
@@ -90,8 +92,12 @@ func (s *Store) invoke(ctx context.Context, c call, request, response any) error
 	defer state.write.close()
 	err := state.run(ctx, request, response)
 	// A write keeps its id only while an attempt may still be applied.
-	if err != nil && state.write.hasID() && ctx.Err() == nil && err.Code != DeadlineExceeded {
-		err.Code = Ambiguous
+	if err != nil && state.write.hasID() && ctx.Err() == nil {
+		// Alone, the refusal of a repeat would read as "not applied".
+		err.Message = "the write got no response and may be applied, read its keys before you retry; last attempt: " + err.Message
+		if err.Code != DeadlineExceeded {
+			err.Code = Ambiguous
+		}
 	}
 
 	hasMetOutage := err != nil && IsOutage(err) && (ctx.Err() == nil || state.last != nil)
@@ -149,11 +155,14 @@ func (a *attempts) pause(ctx context.Context) {
 }
 
 // timeout returns the time for one attempt. A member with one dead connection passes its checks, and must not use up
-// the time of the others.
+// the time of the others. A write keeps less of that time: if all commits are slow, its repeat would be slow too.
 func (a *attempts) timeout() time.Duration {
 	left := time.Until(a.deadline)
-	if a.safety == once || len(a.store.pool.all()) == 1 {
+	switch {
+	case len(a.store.pool.all()) == 1, a.safety == once && left <= 2*attemptMin:
 		return left
+	case a.safety == once:
+		return left - attemptMin
 	}
 	return min(max(left/2, attemptMin), left)
 }
@@ -167,11 +176,23 @@ func (a *attempts) try(ctx context.Context, request, response any) (isFinal bool
 	a.avoid = m
 
 	used := s.login.token.Load()
-	before := s.mark()
+	// A repeat may get the response to the first attempt, whose revision later calls have passed.
+	if !a.write.hasID() {
+		a.before = s.mark()
+	}
 	sent := time.Now()
 	limited, cancel := context.WithTimeout(ctx, a.timeout())
 	defer cancel()
-	failed := a.send(limited, m, used, request, response)
+	channel, failed := a.prepare(limited, m)
+	if failed == nil {
+		// No attempt can follow one that may be applied, and has no id.
+		if a.safety == once && !a.write.hasID() {
+			limited, cancel = context.WithDeadline(ctx, a.deadline)
+			defer cancel()
+		}
+		failed = a.send(limited, m, channel, used, request, response)
+		channel.release()
+	}
 	if a.write.hasID() && a.isRefusalOfID(failed) {
 		s.responded(m)
 		return a.refusals > len(s.pool.all()), failed.err
@@ -206,7 +227,7 @@ func (a *attempts) try(ctx context.Context, request, response any) (isFinal bool
 	if failed != nil {
 		return a.rejected(ctx, failed, used)
 	}
-	return a.responded(response, before)
+	return a.responded(response)
 }
 
 // isRefusalOfID takes the result of an attempt with an id. It reports a refusal that says nothing about the write.
@@ -228,35 +249,41 @@ func (a *attempts) isRefusalOfID(failed *failure) bool {
 	}
 	isRefused := failed != nil && failed.err.Message == writeUnknown
 	if isRefused {
-		a.write.idRefusals++
+		a.write.idRefused()
 	}
 	return isRefused
 }
 
-// send makes one attempt, and gives it up once the client has a bad enough verdict on its member.
-func (a *attempts) send(ctx context.Context, m *member, used *token, request, response any) *failure {
+// prepare returns the link for an attempt, which the caller must release, and chooses the attempt's id.
+func (a *attempts) prepare(ctx context.Context, m *member) (*link, *failure) {
 	channel, err := a.store.acquireLink(m)
 	if err != nil {
-		return cannotConnect(m, err)
+		return nil, cannotConnect(m, err)
 	}
-	defer channel.release()
 
 	a.writeID = ""
 	if a.write != nil {
 		if failed := a.write.prepare(ctx, a.store, m, channel); failed != nil {
-			return failed
+			channel.release()
+			return nil, failed
 		}
 		a.writeID = cmp.Or(a.write.id, question)
 	} else if strings.HasPrefix(a.method, "/etcdserverpb.KV/") && channel.wantsPosition() {
 		a.writeID = question
 	}
+	return channel, nil
+}
 
-	// A write leaves a member that is only late if another member can answer it as well.
+// send makes one attempt, and gives it up once the client has a bad enough verdict on its member.
+func (a *attempts) send(ctx context.Context, m *member, channel *link, used *token, request, response any) *failure {
 	least := late
-	if a.safety == once && (!a.write.hasID() || a.write.returnsRecords) {
+	var patience time.Duration
+	if a.safety == once && !a.write.hasID() {
 		least = silent
+	} else if a.write.hasID() && a.write.returnsRecords {
+		patience = recordsPatience
 	}
-	ctx, cancel := a.store.whileTrusted(ctx, m, least)
+	ctx, cancel := a.store.whileTrusted(ctx, m, least, patience)
 	defer cancel()
 
 	failed := a.store.sendOn(ctx, m, channel, a.call, used, request, response)
@@ -266,9 +293,9 @@ func (a *attempts) send(ctx context.Context, m *member, used *token, request, re
 	return failed
 }
 
-func (a *attempts) responded(response any, before mark) (isFinal bool, err *Error) {
+func (a *attempts) responded(response any) (isFinal bool, err *Error) {
 	if typed, ok := response.(interface{ GetHeader() *pb.ResponseHeader }); ok {
-		err = a.store.checkHeader(typed.GetHeader(), before, a.consistency)
+		err = a.store.checkHeader(typed.GetHeader(), a.before, a.consistency)
 	}
 	if err != nil && err.Code == StaleRead {
 		a.staleReads++

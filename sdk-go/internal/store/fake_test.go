@@ -49,6 +49,8 @@ type fakeCluster struct {
 	headers     atomic.Pointer[metadata.MD]
 	// takesIDs makes the members answer the question for their position.
 	takesIDs atomic.Bool
+	// originals has the header of the first response to each id.
+	originals sync.Map
 }
 
 // natConn drops its data in silence after the next reset of a NAT.
@@ -82,6 +84,8 @@ type fakeMember struct {
 	// putID is the id of the last put, and putError the answer to each.
 	putID    atomic.Pointer[string]
 	putError atomic.Pointer[error]
+	// losesPuts makes the member answer everything but puts.
+	losesPuts atomic.Bool
 	// lag is the number of revisions that its watches lack.
 	lag          atomic.Int64
 	watches      atomic.Int64
@@ -210,7 +214,16 @@ func (m *fakeMember) Put(ctx context.Context, _ *pb.PutRequest) (*pb.PutResponse
 		}
 		return nil, *err
 	}
-	return &pb.PutResponse{Header: m.header()}, m.admit(ctx)
+
+	header := m.header()
+	if id := *m.putID.Load(); len(id) > len(question) {
+		original, _ := m.cluster.originals.LoadOrStore(id, header)
+		header = original.(*pb.ResponseHeader)
+	}
+	if m.losesPuts.Load() {
+		<-ctx.Done()
+	}
+	return &pb.PutResponse{Header: header}, m.admit(ctx)
 }
 
 func (m *fakeMember) Range(ctx context.Context, _ *pb.RangeRequest) (*pb.RangeResponse, error) {

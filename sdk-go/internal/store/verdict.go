@@ -58,10 +58,12 @@ func (p *pool) untilJudged(ctx context.Context, m *member, least verdict) bool {
 }
 
 // whileTrusted returns the context for a request to m. It has m checked while the response is late, and ends with
-// errLeft at this verdict.
-func (s *Store) whileTrusted(ctx context.Context, m *member, least verdict) (context.Context, context.CancelFunc) {
+// errLeft at this verdict, but not before patience has passed.
+func (s *Store) whileTrusted(ctx context.Context, m *member, least verdict, patience time.Duration) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	timer := time.AfterFunc(lateAfter, func() {
+		s.doubt(m)
+		_ = Sleep(ctx, patience-lateAfter)
 		for ctx.Err() == nil {
 			s.doubt(m)
 			waiting, stop := context.WithTimeout(ctx, recheckInterval)

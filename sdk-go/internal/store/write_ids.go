@@ -3,8 +3,9 @@ package store
 import (
 	"cmp"
 	"context"
+	"crypto/rand"
+	"encoding/binary"
 	"fmt"
-	"math/rand/v2"
 	"slices"
 	"strings"
 	"sync"
@@ -29,6 +30,8 @@ const (
 	positionRefreshAfter = time.Second
 	// positionAgeMax is the age of a position from which a write waits for another.
 	positionAgeMax = 5 * time.Second
+	// A response with keys may be too large to remember, so it is worth waiting for during one slow sync.
+	recordsPatience = 1200 * time.Millisecond
 	// idRefusalsMax is the number of refused ids after which a write goes without one. The first brings a new position.
 	idRefusalsMax = 2
 )
@@ -50,7 +53,7 @@ func (l *link) notePosition(header, trailer metadata.MD) {
 // wantsPosition reports whether a call that needs no id should ask for the position.
 func (l *link) wantsPosition() bool {
 	known := l.position.Load()
-	return known == nil || (known.text != "" && time.Since(known.time) >= positionRefreshAfter)
+	return known == nil || time.Since(known.time) >= positionRefreshAfter
 }
 
 // writeIDs numbers the writes of a client.
@@ -58,7 +61,8 @@ type writeIDs struct {
 	mu sync.Mutex
 	// nonce tells apart the processes that share a client secret.
 	nonce uint64
-	next  uint64
+	// count is the upper half of the next number. The lower half is random, because the clones of a process share the nonce.
+	count uint32
 	// open holds the numbers that are in use, in ascending order.
 	open []uint64
 }
@@ -125,15 +129,16 @@ func (w *write) needsPosition(known *position) bool {
 	switch {
 	case known == nil:
 		return true
-	case known.text == "":
-		return w.hasID()
+	case w.hasID():
+		return known.text == ""
 	}
-	return time.Since(known.time) >= positionAgeMax && !w.hasID()
+	// A missing position ages too, because the cluster may have been finalized since.
+	return time.Since(known.time) >= positionAgeMax
 }
 
 // askPosition finds out whether ids arrive on the link. One answer serves all writes that wait for it.
 func (w *write) askPosition(ctx context.Context, s *Store, m *member, channel *link) *failure {
-	ctx, cancel := s.whileTrusted(ctx, m, late)
+	ctx, cancel := s.whileTrusted(ctx, m, late, 0)
 	defer cancel()
 
 	var failed *failure
@@ -164,17 +169,36 @@ func (w *write) askPosition(ctx context.Context, s *Store, m *member, channel *l
 	return failed
 }
 
+// uniqueNumber comes from the operating system. The clones of a virtual machine would share the state of math/rand.
+func uniqueNumber() uint64 {
+	var bytes [8]byte
+	_, _ = rand.Read(bytes[:])
+	return binary.NativeEndian.Uint64(bytes[:])
+}
+
 func (w *write) takeID(position string) {
+	const halfBits = 32
+	random := uniqueNumber() >> halfBits
 	ids := w.ids
 	ids.mu.Lock()
 	defer ids.mu.Unlock()
-	if ids.next == 0 {
-		ids.nonce = rand.Uint64()
+	if ids.count == 0 {
+		ids.nonce = uniqueNumber()
 	}
-	w.number = ids.next
-	ids.next++
-	ids.open = append(ids.open, w.number)
+
+	w.number = uint64(ids.count)<<halfBits | random
+	ids.count++
+	at, _ := slices.BinarySearch(ids.open, w.number)
+	ids.open = slices.Insert(ids.open, at, w.number)
 	w.id = fmt.Sprintf("%x.%x.%x.%s", ids.nonce, w.number, ids.open[0], position)
+}
+
+// idRefused records the refusal of a first attempt. A clone of this process may have closed its number.
+func (w *write) idRefused() {
+	w.idRefusals++
+	w.ids.mu.Lock()
+	defer w.ids.mu.Unlock()
+	w.ids.nonce = uniqueNumber()
 }
 
 // close gives up the id. A further attempt is a new write.

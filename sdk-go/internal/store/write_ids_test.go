@@ -3,9 +3,11 @@ package store
 import (
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 )
@@ -42,6 +44,59 @@ func TestC3_AWriteWithAnIDLeavesASilentMemberWithinASecondAndKeepsItsID(t *testi
 		equal(t, *c.members[1].putID.Load() == first || *c.members[2].putID.Load() == first, true)
 		equal(t, len(c.writeIDs.open), 0)
 	})
+}
+
+func TestC3_AWriteThatReturnsKeysWaitsLongerForALateMember(t *testing.T) {
+	withCluster(t, 2, Options{}, func(t *testing.T, c *fakeCluster) {
+		c.takesIDs.Store(true)
+		c.members[0].delay.Store(forever)
+
+		start := time.Now()
+		for c.members[0].puts.Load() == 0 {
+			must(c.Put(t.Context(), "k", "", clientv3.WithPrevKV()))
+		}
+		equal(t, time.Since(start), recordsPatience)
+	})
+}
+
+func TestC3_C5_AWriteLeavesADeadConnectionAndItsOldRevisionIsNoReset(t *testing.T) {
+	withCluster(t, 2, Options{}, func(t *testing.T, c *fakeCluster) {
+		c.takesIDs.Store(true)
+		c.members[0].losesPuts.Store(true)
+		epoch := c.Epoch()
+
+		for c.members[0].puts.Load() == 0 {
+			written := make(chan error)
+			go func() { written <- c.put() }()
+			synctest.Wait()
+			c.revision.Add(1)
+			// Two reads, so that the next put goes to the other member.
+			must(c.Get(t.Context(), "k"))
+			must(c.Get(t.Context(), "k"))
+			equal(t, <-written, nil)
+		}
+		equal(t, epoch.Err(), nil)
+	})
+}
+
+func TestC3_AWriteHasAnIDSoonAfterTheClusterIsFinalized(t *testing.T) {
+	withCluster(t, 1, Options{}, func(t *testing.T, c *fakeCluster) {
+		equal(t, c.put(), nil)
+		equal(t, *c.members[0].putID.Load(), question)
+
+		c.takesIDs.Store(true)
+		time.Sleep(positionAgeMax)
+		equal(t, c.put(), nil)
+		equal(t, strings.HasSuffix(*c.members[0].putID.Load(), ".5.6"), true)
+	})
+}
+
+func TestC3_TheClonesOfAProcessGiveTheirWritesDifferentIDs(t *testing.T) {
+	first := write{ids: &writeIDs{nonce: 1, count: 1}}
+	second := write{ids: &writeIDs{nonce: 1, count: 1}}
+	first.takeID("5.6")
+	second.takeID("5.6")
+	equal(t, first.id == second.id, false)
 }
 
 func TestC3_AfterALostAnswerOnlyAnErrorFromTheLogIsDefinite(t *testing.T) {
