@@ -60,6 +60,22 @@ os.wait()
 print(*seen.get_nowait())
 """
 
+FORK_AND_WRITE = """
+import os, sys
+from folkmoot.sync import Client
+
+def connect():
+    return Client(sys.argv[1], namespace=sys.argv[2])
+
+parent = connect()
+for worker in "abc":
+    if os.fork() == 0:
+        connect().put(worker, "")
+        os._exit(0)
+    os.wait()
+print(parent.get("a") is not None, parent.get("b") is not None, parent.get("c") is not None)
+"""
+
 WORKERS = """
 import multiprocessing
 from folkmoot.sync import Client
@@ -96,6 +112,10 @@ def test_cf_13_a_configuration_follows_the_store_after_a_fork(folkmoot_server: S
 
 def test_cf_23_a_callback_runs_in_each_forked_worker(folkmoot_server: Store, name: str) -> None:
     assert run_script(FORK_WITH_CALLBACK, folkmoot_server.endpoint, name) == "{'n': 1} {'n': 2}\n" * 2
+
+
+def test_c_3_the_write_of_a_forked_worker_is_no_repeat_of_a_siblings(folkmoot_server: Store, name: str) -> None:
+    assert run_script(FORK_AND_WRITE, folkmoot_server.endpoint, name) == "True True True\n"
 
 
 def test_c_20_workers_share_an_id_and_servers_do_not(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -505,7 +505,7 @@ impl ClientBuilder {
     /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if there is no endpoint, or if an endpoint, a TLS file,
     /// the environment, the instance id or the interval of [`auto_sync`](Self::auto_sync) is invalid.
     pub fn connect_lazy(self) -> Result<Client> {
-        self.connect_lazy_with_secret(rand::random())
+        self.connect_lazy_with_secret(crate::unique::number())
     }
 
     /// Like [`connect_lazy`](Self::connect_lazy), but also owns the leases of the client with this [`Client::secret`].

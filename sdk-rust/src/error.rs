@@ -13,7 +13,7 @@ pub enum ErrorKind {
     DeadlineExceeded,
     /// No member could serve the call. A write was not applied, unless [`Error::maybe_applied`] returns true.
     Unavailable,
-    /// The response to a write was lost. The write may have been applied, or may yet be applied.
+    /// The outcome of a write is unknown. It may have been applied, or may yet be applied.
     Ambiguous,
     /// The store rejected the credentials or the client certificate.
     AuthFailed,

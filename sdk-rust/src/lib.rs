@@ -36,8 +36,8 @@
 //! [`Forked`](crate::ErrorKind::Forked). The documentation of a call lists the other kinds that callers should
 //! handle.
 //!
-//! Reads are retried on other members until the request timeout expires. A plain write whose response was lost is not
-//! retried: it fails with [`Ambiguous`](crate::ErrorKind::Ambiguous), and the caller decides whether to retry.
+//! Reads and writes are retried on other members until the request timeout expires, and a write applies at most once. If
+//! the store can't tell whether it was applied, as on etcd, it fails with [`Ambiguous`](crate::ErrorKind::Ambiguous).
 //!
 //! # Threads
 //! Keepalives, watches and other background work run on two threads owned by this crate. The crate's futures may be
@@ -90,6 +90,7 @@ mod table;
 mod test_support;
 mod trace;
 mod transport;
+mod unique;
 mod view;
 #[cfg(test)]
 mod virtual_store;

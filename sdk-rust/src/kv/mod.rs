@@ -39,11 +39,11 @@ impl Client {
         Ok(GetResponse::from_wire(response, self.keys()))
     }
 
-    /// Stores a value under a key.
+    /// Stores a value under a key. The put applies at most once, although it may be sent to several members.
     ///
     /// # Errors
-    /// [`Ambiguous`](crate::ErrorKind::Ambiguous) if the answer was lost: the put may have been applied, and is not
-    /// repeated. [`ResourceExhausted`](crate::ErrorKind::ResourceExhausted) if the store has reached its space quota.
+    /// [`Ambiguous`](crate::ErrorKind::Ambiguous) if the outcome stays unknown: the put may have been applied.
+    /// [`ResourceExhausted`](crate::ErrorKind::ResourceExhausted) if the store has reached its space quota.
     ///
     /// # Cancel safety
     /// If the future is dropped, the change may or may not be applied.
@@ -67,8 +67,7 @@ impl Client {
     /// Deletes one key or a range of keys.
     ///
     /// # Errors
-    /// [`Ambiguous`](crate::ErrorKind::Ambiguous) if the answer was lost: the keys may have been deleted, and the
-    /// request is not repeated.
+    /// [`Ambiguous`](crate::ErrorKind::Ambiguous) if the outcome stays unknown: the keys may have been deleted.
     ///
     /// # Cancel safety
     /// If the future is dropped, the change may or may not be applied.
@@ -84,12 +83,10 @@ impl Client {
         ClientTxn::new(self.clone())
     }
 
-    /// Commits a transaction.
-    ///
-    /// Only a transaction without writes is retried.
+    /// Commits a transaction. It applies at most once.
     ///
     /// # Errors
-    /// [`Ambiguous`](crate::ErrorKind::Ambiguous) if the answer was lost: the transaction may have been applied.
+    /// [`Ambiguous`](crate::ErrorKind::Ambiguous) if the outcome stays unknown: the transaction may have been applied.
     /// [`TooManyOps`](crate::ErrorKind::TooManyOps) if it has more operations than the store allows.
     ///
     /// # Cancel safety

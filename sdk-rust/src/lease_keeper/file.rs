@@ -50,7 +50,7 @@ impl LeaseFile {
         let hash = Sha256::digest(format!("{lock_domain} {scope}"));
         let hash: String = hash[..SCOPE_BYTES].iter().map(|byte| format!("{byte:02x}")).collect();
         let stem = format!("{PREFIX}{hash}-");
-        let path = folder.join(format!("{stem}{:016x}", rand::random::<u64>()));
+        let path = folder.join(format!("{stem}{:016x}", crate::unique::short_number()));
 
         let pid = runtime::pid();
         let open = Mutex::new((os::create_private(&path)?, Listing { pid, ..Listing::default() }));

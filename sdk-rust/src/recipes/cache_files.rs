@@ -15,7 +15,7 @@ pub(super) fn write(dir: &Path, cluster_id: u64, name: &str, content: &[u8]) -> 
     fs::create_dir_all(&folder)?;
 
     // Use a unique temporary name, because several writers may share the directory.
-    let temporary = folder.join(name).with_extension(format!("{:x}.new", rand::random::<u64>()));
+    let temporary = folder.join(name).with_extension(format!("{:x}.new", crate::unique::short_number()));
     if let Err(error) = create(&temporary, content).and_then(|()| fs::rename(&temporary, folder.join(name))) {
         // Best-effort cleanup: the temporary file might not exist, and the caller needs the original error.
         let _ = fs::remove_file(&temporary);

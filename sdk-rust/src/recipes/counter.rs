@@ -53,7 +53,7 @@ impl Client {
     ///
     /// # Errors
     /// [`FailedPrecondition`](ErrorKind::FailedPrecondition) if the value or the sum is no 64-bit integer;
-    /// [`Ambiguous`](ErrorKind::Ambiguous) if the response to the commit was lost.
+    /// [`Ambiguous`](ErrorKind::Ambiguous) if the outcome of the commit stays unknown.
     ///
     /// # Cancel safety
     /// If the future is dropped, the change may or may not be applied.

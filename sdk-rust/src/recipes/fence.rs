@@ -91,7 +91,7 @@ impl FencedTxn {
     ///   and nothing was sent.
     /// - [`NotHeld`](crate::ErrorKind::NotHeld) or [`NotLeader`](crate::ErrorKind::NotLeader): the lock or leadership
     ///   was lost, and the store did not apply the transaction.
-    /// - [`Ambiguous`](crate::ErrorKind::Ambiguous): the answer was lost, and the transaction may have been applied.
+    /// - [`Ambiguous`](crate::ErrorKind::Ambiguous): the outcome is unknown, so the transaction may have been applied.
     /// - [`DeadlineExceeded`](crate::ErrorKind::DeadlineExceeded): the same, after the request timeout. This also
     ///   happens if this process is paused during the call.
     ///

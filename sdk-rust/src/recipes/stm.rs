@@ -140,7 +140,7 @@ impl Client {
     ///
     /// # Errors
     /// The error of `body`, or [`TooManyOps`](crate::ErrorKind::TooManyOps) for more keys than the store allows (128 by
-    /// default); nothing is written then. [`Ambiguous`](crate::ErrorKind::Ambiguous) if the response to the commit was lost.
+    /// default); nothing is written then. [`Ambiguous`](crate::ErrorKind::Ambiguous) if the outcome stays unknown.
     ///
     /// # Cancel safety
     /// If the future is dropped, all writes or none are applied.

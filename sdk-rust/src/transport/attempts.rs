@@ -109,7 +109,7 @@ impl Connections {
         let mut response =
             runtime::within(&self.handle, self.attempts(call, ChannelKind::Kv, write, send)).await;
         if write.is_some_and(Write::is_in_doubt) {
-            response = response.map_err(|error| ambiguous(error).with_maybe_applied(true));
+            response = response.map_err(in_doubt);
         }
         // Idempotent writes come from recipes, and include records that a role need not permit.
         if let Err(error) = &response
@@ -163,6 +163,7 @@ impl Connections {
         F: Future<Output = Result<Result<R, Status>, TimedOut>>,
     {
         let mut retries = Retries::new(call, self.options.request_timeout);
+        let mut revision_mark = self.seen.mark();
         loop {
             let now = Instant::now();
             if now >= retries.until {
@@ -175,7 +176,10 @@ impl Connections {
             };
             let link = self.link(index);
             let token = self.token.current();
-            let revision_mark = self.seen.mark();
+            // A repeat may get the response to the first attempt, whose revision later calls have passed.
+            if !write.is_some_and(Write::is_in_doubt) {
+                revision_mark = self.seen.mark();
+            }
             let time_left = retries.until - now;
             let limit = self.attempt_limit(call, index, time_left);
             let connection_mark = link.mark(kind);
@@ -240,7 +244,7 @@ impl Connections {
                     error = self.explain(status, &link);
                 }
                 Err(TimedOut { was_sent }) => {
-                    let has_left_member = now.elapsed() < limit.timeout;
+                    let has_left_member = now.elapsed() < limit.timeout_of(write);
                     // An attempt that started just before the deadline does not count against the member.
                     let is_late_retry = retries.last_error.is_some() && time_left < ATTEMPT_MIN;
                     let has_no_effect = !was_sent || call.safety == Safety::Read;
@@ -338,16 +342,18 @@ impl Connections {
         }
     }
 
-    /// Like [`Self::until_limit`]. A write that another member can answer as well leaves a member that is only late.
+    /// Like [`Self::until_limit`]. A write that can be repeated leaves a member that is only late.
     async fn until_write_limit(&self, limit: AttemptLimit, write: Option<&Write<'_>>) {
         let Some(write) = write.filter(|_| limit.verdict.is_some()) else {
             return self.until_limit(limit).await;
         };
-        let until = Instant::now() + limit.timeout;
-        self.until_given_up(limit.index, Verdict::Late, limit.timeout).await;
-        if !write.may_leave_early() {
-            Box::pin(self.until_judged_or(limit.index, Verdict::Silent, until)).await;
-        }
+        let start = Instant::now();
+        self.until_given_up(limit.index, Verdict::Late, limit.timeout_of(Some(write))).await;
+
+        let until = start + limit.timeout_of(Some(write));
+        tokio::time::sleep_until(until.min(start + write.patience())).await;
+        let verdict = if write.can_repeat() { Verdict::Late } else { Verdict::Silent };
+        Box::pin(self.until_judged_or(limit.index, verdict, until)).await;
     }
 
     /// Renews the `token` with which an attempt has met `error`. Fails if another attempt would not help.
@@ -393,6 +399,15 @@ struct AttemptLimit {
     timeout: Duration,
     /// The verdict on the member that ends the attempt before its timeout.
     verdict: Option<Verdict>,
+}
+
+impl AttemptLimit {
+    /// A write that can be repeated keeps time for that, because a member with one dead connection passes its checks.
+    /// It keeps less than a read: if all commits are slow, the repeat would take as long as the first attempt.
+    fn timeout_of(self, write: Option<&Write<'_>>) -> Duration {
+        let can_repeat = self.verdict.is_some() && write.is_some_and(Write::can_repeat);
+        if can_repeat && self.timeout > 2 * ATTEMPT_MIN { self.timeout - ATTEMPT_MIN } else { self.timeout }
+    }
 }
 
 /// The state of one call between its attempts.
@@ -456,6 +471,15 @@ fn ambiguous(error: Error) -> Error {
         ErrorKind::DeadlineExceeded => error,
         _ => error.with_kind(ErrorKind::Ambiguous),
     }
+}
+
+/// Returns the error of a write with an unanswered attempt. Alone, the refusal of a repeat would read as "not applied".
+fn in_doubt(last: Error) -> Error {
+    let text = format!(
+        "the write got no response and may be applied, read its keys before you retry; last attempt: {}",
+        last.message()
+    );
+    ambiguous(last).with_message(text).with_maybe_applied(true)
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ pub(crate) enum Safety {
     Read,
     /// Applying the call twice is harmless, or the duplicate is detected.
     Idempotent,
-    /// The call can be retried only if it definitely was not applied.
+    /// The call can be retried only if it definitely was not applied, or under the id of a write.
     Once,
 }
 

@@ -11,6 +11,8 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use tonic::Status;
 
+use crate::unique;
+
 pub(super) static WRITE_HEADER: HeaderName = HeaderName::from_static("folkmoot-write");
 static POSITION_HEADER: HeaderName = HeaderName::from_static("folkmoot-position");
 /// Marks an error from the log, which holds for all attempts of a write.
@@ -24,6 +26,8 @@ const UNKNOWN: &str = "folkmoot: cannot tell whether an earlier attempt of this 
 const REFRESH_AFTER: Duration = Duration::from_secs(1);
 /// Age of a position from which a write waits for another.
 const POSITION_AGE_MAX: Duration = Duration::from_secs(5);
+/// A response with keys may be too large to remember, so it's worth waiting for during one slow sync.
+const RECORDS_PATIENCE: Duration = Duration::from_millis(1200);
 /// A write goes without an id after this many refusals of one. The first brings a new position.
 const ID_REFUSALS_MAX: u32 = 2;
 
@@ -32,8 +36,8 @@ const ID_REFUSALS_MAX: u32 = 2;
 pub(super) enum IdSupport {
     #[default]
     Unknown,
-    /// etcd, a cluster that isn't finalized, or a proxy that drops metadata.
-    Missing,
+    /// etcd, a cluster that isn't finalized, or a proxy that drops metadata. With the time of that response.
+    Missing(Instant),
     /// Ids arrive. With the member's latest position, and its time.
     Position(HeaderValue, Instant),
 }
@@ -41,16 +45,21 @@ pub(super) enum IdSupport {
 impl IdSupport {
     /// Takes the headers of the response to a request with [`WRITE_HEADER`].
     pub fn update(&mut self, response: &HeaderMap) {
+        let now = Instant::now();
         let position = response.get(&POSITION_HEADER);
-        *self = position.map_or(Self::Missing, |position| Self::Position(position.clone(), Instant::now()));
+        *self = position.map_or(Self::Missing(now), |position| Self::Position(position.clone(), now));
     }
 
     /// Returns whether a call that needs no id should ask for the position.
     pub fn wants_refresh(&self) -> bool {
+        self.is_older_than(REFRESH_AFTER)
+    }
+
+    /// A missing position ages too, because the cluster may have been finalized since.
+    fn is_older_than(&self, age: Duration) -> bool {
         match self {
             Self::Unknown => true,
-            Self::Missing => false,
-            Self::Position(_, time) => time.elapsed() >= REFRESH_AFTER,
+            Self::Missing(time) | Self::Position(_, time) => time.elapsed() >= age,
         }
     }
 }
@@ -58,20 +67,23 @@ impl IdSupport {
 /// Numbers the writes of a client.
 #[derive(Debug)]
 pub(super) struct WriteIds {
-    /// Several processes can share a client secret, and each counts its own writes.
-    nonce: u64,
     numbers: Mutex<Numbers>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Numbers {
-    next: u64,
+    /// Several processes can share a client secret, and each counts its own writes.
+    nonce: u64,
+    /// The upper half of the next number. The lower half is random, because the clones of a process share the nonce.
+    count: u32,
     open: BTreeSet<u64>,
 }
 
 impl WriteIds {
     pub fn new() -> Self {
-        Self { nonce: rand::random(), numbers: Mutex::default() }
+        Self {
+            numbers: Mutex::new(Numbers { nonce: unique::short_number(), count: 0, open: BTreeSet::new() }),
+        }
     }
 
     /// `returns_records` says whether the response can be larger than members remember.
@@ -114,11 +126,10 @@ pub(super) enum Next {
 impl Write<'_> {
     /// Returns whether the next attempt on a connection must first ask for the position.
     pub fn needs_position(&self, support: &IdSupport) -> bool {
-        match support {
-            IdSupport::Unknown => true,
-            IdSupport::Missing => self.is_in_doubt(),
-            IdSupport::Position(_, time) => time.elapsed() >= POSITION_AGE_MAX && !self.is_in_doubt(),
+        if self.is_in_doubt() {
+            return !matches!(support, IdSupport::Position(..));
         }
+        support.is_older_than(POSITION_AGE_MAX)
     }
 
     /// Returns the value of [`WRITE_HEADER`] for the next attempt. Fails for a repeat whose id would not arrive.
@@ -139,14 +150,19 @@ impl Write<'_> {
     }
 
     fn take_id(&self, position: &HeaderValue) -> (u64, HeaderValue) {
+        let random = unique::short_number() >> u32::BITS;
         let mut numbers = self.ids.numbers.lock();
-        let number = numbers.next;
-        numbers.next += 1;
+        let nonce = numbers.nonce;
+        let number = u64::from(numbers.count) << u32::BITS | random;
+        numbers.count = numbers.count.wrapping_add(1);
+        if numbers.count == 0 {
+            numbers.nonce = unique::short_number();
+        }
         numbers.open.insert(number);
         let oldest_open = numbers.open.first().copied().unwrap_or(number);
         drop(numbers);
 
-        let mut text = format!("{:x}.{number:x}.{oldest_open:x}.", self.ids.nonce).into_bytes();
+        let mut text = format!("{nonce:x}.{number:x}.{oldest_open:x}.").into_bytes();
         text.extend_from_slice(position.as_bytes());
         let mut header = HeaderValue::try_from(text).expect("its parts are valid in a header");
         // It never repeats, and would push the constant headers out of HPACK's table.
@@ -154,9 +170,14 @@ impl Write<'_> {
         (number, header)
     }
 
-    /// Returns whether the current attempt may leave a member that is only late: another member then has the response.
-    pub fn may_leave_early(&self) -> bool {
-        !self.returns_records && !self.state.lock().lacks_id
+    /// Returns the time for which an attempt stays at a late member.
+    pub fn patience(&self) -> Duration {
+        if self.returns_records { RECORDS_PATIENCE } else { Duration::ZERO }
+    }
+
+    /// Returns whether the current attempt has an id, or hasn't been sent yet.
+    pub fn can_repeat(&self) -> bool {
+        !self.state.lock().lacks_id
     }
 
     pub fn is_in_doubt(&self) -> bool {
@@ -178,9 +199,15 @@ impl Write<'_> {
         }
 
         let is_id_refused = state.id.is_some() && status.is_some_and(|status| status.message() == UNKNOWN);
-        state.id_refusals += u32::from(is_id_refused);
         self.close(&mut state);
-        if is_id_refused { Next::NewId } else { Next::AsUsual }
+        if !is_id_refused {
+            return Next::AsUsual;
+        }
+
+        // A clone of this process may have closed the number.
+        self.ids.numbers.lock().nonce = unique::short_number();
+        state.id_refusals += 1;
+        Next::NewId
     }
 
     /// Gives up the id. A further attempt is a new write.
@@ -245,18 +272,48 @@ mod tests {
         write.header(support).unwrap().to_str().unwrap().to_owned()
     }
 
+    /// Returns the nonce, the number and the oldest open number of the next attempt.
+    fn id(write: &Write<'_>) -> [u64; 3] {
+        let header = header(write, &at("5.6"));
+        let numbers = header.strip_suffix(".5.6").unwrap().split('.');
+        numbers.map(|part| u64::from_str_radix(part, 16).unwrap()).collect::<Vec<_>>().try_into().unwrap()
+    }
+
+    fn ids_at(count: u32) -> WriteIds {
+        WriteIds { numbers: Mutex::new(Numbers { nonce: 0xa, count, open: BTreeSet::new() }) }
+    }
+
     fn ids() -> WriteIds {
-        WriteIds { nonce: 0xa, numbers: Mutex::default() }
+        ids_at(0)
     }
 
     #[test]
     fn an_id_names_the_oldest_write_that_is_still_open() {
         let ids = ids();
-        let first = ids.begin(false);
-        assert_eq!(header(&first, &at("5.6")), "a.0.0.5.6");
-        assert_eq!(header(&ids.begin(false), &at("5.6")), "a.1.0.5.6");
-        drop(first);
-        assert_eq!(header(&ids.begin(false), &at("5.6")), "a.2.2.5.6");
+        let write = ids.begin(false);
+        let [_, first, oldest_open] = id(&write);
+        assert_eq!(oldest_open, first);
+        let [_, second, oldest_open] = id(&ids.begin(false));
+        assert!(first < second && oldest_open == first);
+
+        drop(write);
+        let [_, third, oldest_open] = id(&ids.begin(false));
+        assert!(second < third && oldest_open == third);
+    }
+
+    #[test]
+    fn the_clones_of_a_process_give_their_writes_different_ids() {
+        assert_ne!(id(&ids().begin(false)), id(&ids().begin(false)));
+    }
+
+    #[test]
+    fn the_numbers_begin_again_only_with_another_nonce() {
+        let ids = ids_at(u32::MAX);
+        let last = ids.begin(false);
+        assert_eq!(id(&last)[0], 0xa);
+
+        let [nonce, number, oldest_open] = id(&ids.begin(false));
+        assert!(nonce != 0xa && oldest_open == number);
     }
 
     #[test]
@@ -270,27 +327,39 @@ mod tests {
             assert_eq!(header(&write, &at("7.8")), first);
             assert_eq!(write.failed(Some(&refusal), false), Next::Repeat);
         }
-        assert!(write.needs_position(&IdSupport::Missing));
-        assert_eq!(write.header(&IdSupport::Missing).unwrap_err().message(), UNKNOWN);
+        let missing = IdSupport::Missing(Instant::now());
+        assert!(write.needs_position(&missing));
+        assert_eq!(write.header(&missing).unwrap_err().message(), UNKNOWN);
 
         let mut logged = Status::not_found("lease");
         logged.metadata_mut().insert(LOGGED_HEADER, "true".parse().unwrap());
         assert_eq!(write.failed(Some(&logged), false), Next::AsUsual);
         assert!(!write.is_in_doubt());
-        assert_eq!(header(&write, &at("7.8")), "a.1.1.7.8");
+        assert!(header(&write, &at("7.8")).ends_with(".7.8"));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_connection_without_ids_is_asked_again() {
+        let ids = ids();
+        let missing = IdSupport::Missing(Instant::now());
+        assert!(!ids.begin(false).needs_position(&missing));
+
+        tokio::time::advance(POSITION_AGE_MAX).await;
+        assert!(ids.begin(false).needs_position(&missing));
     }
 
     #[test]
     fn a_write_whose_ids_are_refused_goes_without_one_and_is_not_repeated() {
         let ids = ids();
         let write = ids.begin(false);
-        for expected in ["a.0.0.5.6", "a.1.1.5.6"] {
-            assert_eq!(header(&write, &at("5.6")), expected);
+        let mut nonces = BTreeSet::new();
+        for _ in 0..ID_REFUSALS_MAX {
+            assert!(nonces.insert(id(&write)[0]));
             assert_eq!(write.failed(Some(&Status::failed_precondition(UNKNOWN)), false), Next::NewId);
         }
 
         assert_eq!(header(&write, &at("5.6")), "?");
-        assert!(!write.may_leave_early());
+        assert!(!write.can_repeat());
         assert_eq!(write.failed(None, true), Next::AsUsual);
     }
 }

@@ -79,7 +79,7 @@ impl QueueKeys {
 }
 
 pub(super) fn new_id() -> String {
-    format!("{:032x}", rand::random::<u128>())
+    format!("{:032x}", crate::unique::number())
 }
 
 /// The deliveries of a message. Times are in milliseconds since 1970, on the clock of the last receiver.

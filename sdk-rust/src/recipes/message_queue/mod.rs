@@ -143,7 +143,7 @@ impl Message {
 
 impl Client {
     /// Appends a message to the queue, and returns its id. Fails with [`Ambiguous`](ErrorKind::Ambiguous) if the
-    /// response was lost.
+    /// outcome stays unknown.
     ///
     /// # Cancel safety
     /// If the future is dropped, the change may or may not be applied.

@@ -5,7 +5,6 @@
 
 use std::collections::BTreeMap;
 
-use rand::RngExt as _;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
@@ -458,7 +457,7 @@ pub(crate) fn unique() -> String {
     const RANDOM_BITS: u32 = 80;
 
     let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
-    let random = rand::rng().random::<u128>() >> (u128::BITS - RANDOM_BITS);
+    let random = crate::unique::number() >> (u128::BITS - RANDOM_BITS);
     let number = (since.as_millis() << RANDOM_BITS) | random;
 
     let digit = |place: u32| DIGITS[(number >> (place * DIGIT_BITS)) as usize % DIGITS.len()] as char;

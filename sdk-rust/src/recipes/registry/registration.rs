@@ -179,7 +179,7 @@ impl RegisterBuilder {
 
         let state = WorkerState {
             worker: Worker {
-                id: format!("{:016x}", rand::random::<u64>()),
+                id: format!("{:016x}", crate::unique::short_number()),
                 pid: runtime::pid(),
                 pid_namespace: os::pid_namespace(&environment::host()).unwrap_or_default(),
                 ..Worker::default()
