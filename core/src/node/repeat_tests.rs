@@ -8,8 +8,8 @@ use super::test_cluster::TestCluster;
 use super::*;
 use crate::codec;
 use crate::command::{Command, Kind};
-use crate::format::WRITE_ID_FORMAT;
 use crate::limits::{KEPT_RESPONSE_BYTES_MAX, WORK_BYTES_MAX, WRITES_KEPT_FOR};
+use crate::raft::Role;
 use crate::write_id::{Position, WriteId};
 
 /// Returns a cluster that has agreed on the format with ids, and its leader.
@@ -17,7 +17,6 @@ fn finalized(count: usize) -> (TestCluster, usize) {
     let mut cluster = TestCluster::new(count as u64);
     cluster.tune = |config| {
         tight(config);
-        config.newest_entry_format = WRITE_ID_FORMAT;
         config.has_bootstrapped = true;
     };
     for at in 0..count {
@@ -102,7 +101,7 @@ fn a_rejected_write_stays_rejected_although_it_would_now_succeed() {
 }
 
 #[test]
-fn a_write_that_exceeds_its_allowance_keeps_its_id_for_a_larger_one() {
+pub(super) fn a_write_that_exceeds_its_allowance_keeps_its_id_for_a_larger_one() {
     let (mut cluster, leader) = finalized(3);
     result(&mut cluster, 0, codec::kv::put(&replace("a", vec![0; 5]))).unwrap();
     let rewrite = pb::PutRequest { key: "a".into(), ignore_value: true, ..pb::PutRequest::default() };
@@ -158,18 +157,29 @@ fn a_write_whose_entry_was_overwritten_is_new_when_its_leader_leads_again() {
 
 #[test]
 fn a_new_leader_appends_the_writes_that_it_has_held_without_waiting_for_a_tick() {
-    let (mut cluster, leader) = finalized(3);
-    let successor = (leader + 1) % 3;
-    let target = cluster.hosts[successor].id;
-    cluster.submit(leader, |slot| Input::TransferLeader { slot, target });
-    // No time passes in this test. The transfer has ended within the call above.
-    assert!(cluster.hosts[successor].node().knows_earlier_writes());
+    let (mut cluster, _) = finalized(1);
+    let write = with(first_id(&cluster, 0, 1), put("a", 0));
+    cluster.crash(0);
+    cluster.hold_log = true;
+    cluster.start(0);
+    while cluster.hosts[0].node().raft.role() != Role::Leader {
+        cluster.finish_log_writes(0);
+        cluster.pass(SECOND / 50);
+    }
 
+    // The first entry of the term isn't durable yet.
     let now = cluster.now;
-    let node = cluster.hosts[successor].node.as_mut().unwrap();
-    assert!(node.next_wakeup(now) > now);
-    node.repeats.is_holding = true;
-    assert_eq!(node.next_wakeup(now), now);
+    let slot = cluster.command(0, write);
+    assert!(cluster.hosts[0].node().repeats.is_holding);
+    assert!(cluster.hosts[0].node().next_wakeup(now) > now);
+
+    cluster.finish_log_writes(0);
+    cluster.drain(0);
+    assert_eq!(cluster.hosts[0].node().next_wakeup(now), now);
+
+    cluster.hold_log = false;
+    cluster.sync(0);
+    assert!(matches!(cluster.reply(0, slot), Some(Ok(Reply::Put(_)))));
 }
 
 #[test]

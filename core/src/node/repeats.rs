@@ -101,7 +101,8 @@ impl Node {
     ) -> Result<Reply, Error> {
         self.repeats.appended.remove(&(write.id.client, write.id.number));
         // The write had no effect, and its member proposes it again with a larger allowance.
-        if write.has_limited_allowance && result == Err(Error::ResponseTooLarge) {
+        let exceeds_allowance = write.has_limited_allowance && result == Err(Error::ResponseTooLarge);
+        if exceeds_allowance && !mutant!("an_exceeded_allowance_is_an_outcome") {
             return result;
         }
 

@@ -92,7 +92,9 @@ fn each_test_fails_with_the_bug() {
     use super::repeat_tests::a_position_ahead_of_the_log_is_refused as ahead;
     use super::repeat_tests::a_position_from_before_a_restore_is_refused_although_the_new_log_has_reached_its_index as restored;
     use super::repeat_tests::a_repeat_under_another_login_is_not_new_and_needs_the_permission as denied;
+    use super::repeat_tests::a_write_that_exceeds_its_allowance_keeps_its_id_for_a_larger_one as exceeded;
     use super::snapshot_tests::a_snapshot_that_was_dropped_while_its_message_waited_for_a_sync_is_not_sent as dropped;
+    use super::write_table::tests::a_tenant_that_fills_the_table_loses_only_its_own_responses_and_room as flooded;
     use crate::raft::driver_tests::the_log_is_kept_for_lagging_members_within_bounds as lagging;
     use crate::raft::read_index_tests::a_request_confirms_itself_only_if_all_conditions_hold as conditions;
     let removal: fn() = a_removal_is_durable_on_the_last_voter_before_the_peer_stops;
@@ -102,6 +104,8 @@ fn each_test_fails_with_the_bug() {
         ("a_position_may_be_ahead", ahead),
         ("a_position_outlives_a_restore", restored),
         ("a_repeat_needs_no_permission", denied),
+        ("an_exceeded_allowance_is_an_outcome", exceeded),
+        ("one_tenant_takes_the_room_of_all", flooded),
         ("a_corrupt_member_does_not_report", repair),
         ("a_dropped_snapshot_is_sent", dropped),
         ("an_impossible_snapshot_is_requested", request),

@@ -79,6 +79,9 @@ impl WriteTable {
 
     /// Returns whether the table is below `bytes_max`, or else the tenant below an equal part of that.
     fn is_within_share(&self, tenant: u64, bytes_max: usize) -> bool {
+        if mutant!("one_tenant_takes_the_room_of_all") {
+            return self.bytes < bytes_max;
+        }
         self.bytes < bytes_max
             || self.tenant_bytes.get(&tenant).is_none_or(|bytes| *bytes < bytes_max / self.tenant_bytes.len())
     }
@@ -171,7 +174,7 @@ impl Outcome {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use std::collections::BTreeSet;
 
     use proptest::prelude::*;
@@ -231,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tenant_that_fills_the_table_loses_only_its_own_responses_and_room() {
+    pub(in crate::node) fn a_tenant_that_fills_the_table_loses_only_its_own_responses_and_room() {
         let mut table = WriteTable::default();
         let quiet = id(0, 1);
         table.record(&quiet, Kind::Put, &put(7), LogIndex(1), NOW);

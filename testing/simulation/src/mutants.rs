@@ -130,6 +130,8 @@ const OF_WRITE_IDS: &[Mutant] = mutants! {
     "a_position_may_be_ahead": "a write enters the log before its position, where no member looks for it";
     "a_position_outlives_a_restore": "a repeat is applied although the restored backup has its original";
     "a_repeat_needs_no_permission": "a repeat returns values that its caller may no longer read";
+    "an_exceeded_allowance_is_an_outcome": "a write that needs a larger allowance fails for good";
+    "one_tenant_takes_the_room_of_all": "a tenant that fills the table of writes blocks the writes of others";
 };
 
 /// Mutants of the model of an SDK that repeats writes. Every build contains them.
@@ -190,11 +192,13 @@ pub fn choose(name: Option<&str>) -> bool {
 
 /// Mutants that almost no seed detects. Tests in the core crate cover them, so the simulator runs them only if they are
 /// named on the command line.
-const LEFT_TO_THE_CORE: [&str; 19] = [
+const LEFT_TO_THE_CORE: [&str; 21] = [
     "a_member_knows_the_writes_in_a_snapshot",
     "a_position_may_be_ahead",
     "a_position_outlives_a_restore",
     "a_repeat_needs_no_permission",
+    "an_exceeded_allowance_is_an_outcome",
+    "one_tenant_takes_the_room_of_all",
     "the_log_is_purged_although_others_lack_it",
     "a_former_leader_confirms_a_read",
     "a_reader_of_any_term_counts",
