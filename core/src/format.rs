@@ -9,10 +9,10 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Newest entry format that this build can read.
-pub const ENTRY_FORMAT: u64 = 6;
+pub const ENTRY_FORMAT: u64 = 7;
 /// Oldest entry format that this build can read. Logs with lower numbers predate the promise that stored data opens.
 pub const ENTRY_FORMAT_MIN: u64 = 6;
-/// The format in which commands can have a [`crate::write_id::WriteId`]. Only tests and the simulator agree on it so far.
+/// The format in which commands can have a [`crate::write_id::WriteId`].
 pub const WRITE_ID_FORMAT: u64 = 7;
 
 static NEWEST_ENTRY_FORMAT: AtomicU64 = AtomicU64::new(ENTRY_FORMAT);

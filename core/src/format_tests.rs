@@ -4,14 +4,15 @@ use crate::auth::{Caller, Identity, Login, LoginUpdate, Signature};
 use crate::codec::auth::NewLogin;
 use crate::codec::{auth, cluster, lease};
 use crate::command::{Command, EntryBuilder, Kind, add_time};
-use crate::format::ENTRY_FORMAT;
+use crate::format::{ENTRY_FORMAT, ENTRY_FORMAT_MIN, WRITE_ID_FORMAT};
 use crate::types::{ClientId, LeaseId, LogIndex, MemberId, Term};
+use crate::write_id::{Position, WriteId};
 
 /// The checksum of [`sample_entry`] in each format. Never change a line; add one with the next number.
-const CHECKSUMS: [(u64, u32); 1] = [(6, 4_036_997_905)];
+const CHECKSUMS: [(u64, u32); 2] = [(6, 4_036_997_905), (7, 1_584_316_724)];
 
-/// Returns an entry with each kind, each optional field, and each body that is no message of etcd.
-fn sample_entry() -> Vec<u8> {
+/// Returns an entry with each kind and optional field of a format, and each body that is no message of etcd.
+fn sample_entry(format: u64) -> Vec<u8> {
     let signature = Some(Signature { key: [1; 16], verified_at_ms: 2 });
     let login =
         Login { user: "u".into(), tenant: "t".into(), checked_at: 3, ttl_ms: 4, used_at_ms: 5, signature };
@@ -34,6 +35,13 @@ fn sample_entry() -> Vec<u8> {
     for command in commands.into_iter().chain(kinds) {
         entry.push(30, &command);
     }
+    if format >= WRITE_ID_FORMAT {
+        for is_skipped in [false, true] {
+            let position = Position { index: LogIndex(32), revision: 33 };
+            let id = WriteId { client: 34, number: 36, oldest_open: 35, position, tenant: 37, is_skipped };
+            entry.push(38, &Command { id: Some(Box::new(id)), ..Command::new(Kind::Put, "") });
+        }
+    }
     let mut payload = entry.finish();
     add_time(&mut payload, 31);
     payload
@@ -41,7 +49,7 @@ fn sample_entry() -> Vec<u8> {
 
 #[test]
 fn entries_change_only_with_a_new_format_number() {
-    let current = (ENTRY_FORMAT, crc32c::crc32c(&sample_entry()));
-    assert_eq!(CHECKSUMS.last(), Some(&current), "see 'Change a format' in testing/README.md");
-    assert!(CHECKSUMS.is_sorted_by(|earlier, later| earlier.0 < later.0));
+    let formats = ENTRY_FORMAT_MIN..=ENTRY_FORMAT;
+    let current: Vec<_> = formats.map(|format| (format, crc32c::crc32c(&sample_entry(format)))).collect();
+    assert_eq!(current, CHECKSUMS, "see 'Change a format' in testing/README.md");
 }

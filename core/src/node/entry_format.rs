@@ -211,7 +211,7 @@ mod tests {
     #[test]
     fn commands_of_a_newer_format_are_refused_until_the_upgrade_is_finalized() {
         let (mut cluster, leader) = upgraded_cluster();
-        assert_eq!(agreed_formats(&cluster), [ENTRY_FORMAT; 3]);
+        assert_eq!(agreed_formats(&cluster), [ENTRY_FORMAT_MIN; 3]);
         assert_eq!(result(&mut cluster, 0, newer_command()), Err(Error::NotFinalized));
         result(&mut cluster, 0, put()).unwrap();
 
@@ -232,7 +232,7 @@ mod tests {
 
             upgrade(&mut cluster, follower);
             cluster.pass(5 * SECOND);
-            assert_eq!(agreed_formats(&cluster), [ENTRY_FORMAT; 3]);
+            assert_eq!(agreed_formats(&cluster), [ENTRY_FORMAT_MIN; 3]);
         }
     }
 
@@ -253,7 +253,7 @@ mod tests {
 
     #[test]
     fn a_new_cluster_starts_finalized_if_all_initial_members_start_in_time() {
-        for (delay, format) in [(SECOND, NEWER_FORMAT), (BOOTSTRAP_WITHIN, ENTRY_FORMAT)] {
+        for (delay, format) in [(SECOND, NEWER_FORMAT), (BOOTSTRAP_WITHIN, ENTRY_FORMAT_MIN)] {
             let mut cluster = TestCluster::new(3);
             cluster.tune = |config| {
                 config.newest_entry_format = NEWER_FORMAT;

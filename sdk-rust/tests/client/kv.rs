@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::support::{self, eventually, soon};
 use folkmoot_client::{Client, Compare, Delete, ErrorKind, Get, Is, Keys, Order, Put, SortBy, Txn};
-use folkmoot_harness::Faults;
+use folkmoot_harness::{Faults, Kind};
 
 on_each! {
     async fn a_value_that_was_put_is_read_back(server) {
@@ -94,7 +94,8 @@ on_each! {
         assert!(matches!(error.kind(), ErrorKind::Compacted { .. }), "{error}");
     }
 
-    async fn c_3_a_lost_response_makes_a_write_ambiguous_and_a_read_is_retried(server) {
+    async fn c_3_a_broken_connection_fails_no_read_and_a_write_only_on_etcd(server) {
+        server.until_finalized().await;
         let proxy = server.proxy().await;
         let client = support::client(&proxy.endpoint()).await;
         proxy.set(Faults::HOLD);
@@ -108,11 +109,18 @@ on_each! {
         });
         let are_sent = async || (proxy.holds(0, b"written-key") && proxy.holds(0, b"read-key")).then_some(());
         support::eventually("both requests", are_sent).await;
-        proxy.set(Faults::CUT);
-        let error = soon("the end of the put", lost).await.unwrap().unwrap_err();
-        assert_eq!(error.kind(), ErrorKind::Ambiguous, "{error}");
-        assert!(error.maybe_applied() && !error.is_retryable());
+        proxy.drop_connections();
         proxy.set(Faults::NONE);
+
+        let written = soon("the end of the put", lost).await.unwrap();
+        if server.kind == Kind::Etcd {
+            let error = written.unwrap_err();
+            assert_eq!(error.kind(), ErrorKind::Ambiguous, "{error}");
+            assert!(error.maybe_applied() && !error.is_retryable());
+        } else {
+            written.unwrap();
+            assert_eq!(client.get("written-key").await.unwrap().kvs[0].version, 1);
+        }
         soon("the read", read).await.unwrap().unwrap();
     }
 

@@ -32,7 +32,8 @@ async fn follower_of(cluster: &Cluster, client: &Client) -> usize {
 }
 
 on_each! {
-    async fn c_2_a_write_at_a_silent_member_is_ambiguous_unless_it_was_never_connected(server) {
+    async fn c_2_a_write_at_a_silent_member_fails_only_on_etcd_and_only_if_it_was_connected(server) {
+        server.until_finalized().await;
         drop(server.client().await);
         let proxies = [server.proxy().await, server.proxy().await];
         let endpoints = || proxies.iter().map(Proxy::endpoint);
@@ -48,7 +49,8 @@ on_each! {
         };
         let new = Client::builder().endpoints(endpoints()).request_timeout(REQUEST_TIMEOUT).connect_lazy().unwrap();
 
-        assert_eq!(errors_of(&connected).await, [(ErrorKind::Ambiguous, true)]);
+        let on_etcd = (server.kind == Kind::Etcd).then_some((ErrorKind::Ambiguous, true));
+        assert_eq!(errors_of(&connected).await, on_etcd.as_slice());
         assert_eq!(errors_of(&connected).await, []);
         assert_eq!(errors_of(&new).await, []);
     }

@@ -1,4 +1,4 @@
-//! Tests of writes with ids. Their members act as the next release, whose entry format has them.
+//! Tests of writes with ids.
 
 use std::time::Duration;
 
@@ -9,13 +9,8 @@ use crate::support::{HANG_TIMEOUT, Server, create_root, eventually, soon};
 
 /// Starts a member, and waits until it takes ids.
 async fn server() -> Server {
-    let mut server = Server::prepare(Kind::Folkmoot, "default");
-    server.process.settings.environment.push(("UNSAFE_FOLKMOOT_NEXT_FORMAT", "1"));
-    server.restart();
-    eventually("the new format", async || {
-        server.process.log().contains("switched to a format").then_some(())
-    })
-    .await;
+    let server = Server::start(Kind::Folkmoot);
+    server.until_finalized().await;
     server
 }
 
@@ -70,6 +65,34 @@ async fn a_write_whose_answer_is_lost_gets_its_original_response_and_applies_onc
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn c_3_c_5_a_write_leaves_a_dead_connection_and_its_old_revision_is_no_reset() {
+    let server = server().await;
+    let proxies = [server.proxy().await, server.proxy().await];
+    // Only one connection goes silent, so its member passes all checks. The write leaves it shortly before this timeout.
+    let builder = Client::builder().endpoints(proxies.iter().map(Proxy::endpoint));
+    let client = builder.request_timeout(Duration::from_secs(5)).connect().await.unwrap();
+    let other = server.client().await;
+
+    proxies[0].mute_after(b"lost");
+    let writes = async {
+        let mut count = 0;
+        while proxies[0].awaits_marker() {
+            client.put("k", "lost").await.unwrap();
+            count += 1;
+        }
+        count
+    };
+    let later_call = async {
+        eventually("the request", async || (!proxies[0].awaits_marker()).then_some(())).await;
+        other.put("later", "").await.unwrap();
+        client.put("later", "").await.unwrap();
+    };
+    let (count, ()) = tokio::join!(writes, later_call);
+
+    assert_eq!(version(&other).await, count);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_error_from_the_log_is_definite_after_a_lost_answer() {
     let server = server().await;
     let proxies = [server.proxy().await];
@@ -82,7 +105,7 @@ async fn an_error_from_the_log_is_definite_after_a_lost_answer() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_repeat_that_is_refused_before_the_log_is_ambiguous() {
+async fn c_3_a_repeat_that_is_refused_before_the_log_is_ambiguous() {
     let server = server().await;
     let proxies = [server.proxy().await];
     let client = connect(&proxies).await;
@@ -96,10 +119,11 @@ async fn a_repeat_that_is_refused_before_the_log_is_ambiguous() {
     let error = put_without_answer(&client, &proxies[0], Put::new("k", "lost"), lock_out).await.unwrap_err();
 
     assert_eq!((error.kind(), error.maybe_applied()), (ErrorKind::Ambiguous, true), "{error}");
+    assert!(error.message().starts_with("the write got no response and may be applied"), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_original_that_arrives_after_its_repeat_has_no_effect() {
+async fn c_3_an_original_that_arrives_after_its_repeat_has_no_effect() {
     let server = server().await;
     let proxies = [server.proxy().await, server.proxy().await];
     let client = connect(&proxies).await;

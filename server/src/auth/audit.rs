@@ -241,12 +241,14 @@ impl Decision {
         self
     }
 
-    /// Adds the error of a command. After a timeout, the command may still be applied.
+    /// Adds the error of a command. After a timeout, or a repeat without an outcome, the write may still take effect.
     pub fn with_failure(self, status: &Status) -> Self {
         // The leader rejects an unsafe change of members before it appends it.
         let is_rejected = status.message() == Error::Unhealthy.to_string();
-        let is_uncertain =
-            !is_rejected && matches!(status.code(), Code::Unavailable | Code::DeadlineExceeded);
+        let is_timeout = !is_rejected && matches!(status.code(), Code::Unavailable | Code::DeadlineExceeded);
+        let lacks_outcome =
+            [Error::WriteUnknown, Error::AppliedWithoutResponse].map(|error| error.to_string());
+        let is_uncertain = is_timeout || lacks_outcome.iter().any(|text| text == status.message());
         Self { is_uncertain, error: Some(status.message().to_owned()), ..self }
     }
 

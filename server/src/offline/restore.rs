@@ -12,6 +12,7 @@ use folkmoot_core::apply::meta::Applied;
 use folkmoot_core::auth::rows::{end_logins, remove_all};
 use folkmoot_core::cluster::rows;
 use folkmoot_core::env::{Engine as _, Family, MemoryEngine, WriteBatch};
+use folkmoot_core::format::newest_entry_format;
 use folkmoot_core::node::{Bootstrap, bootstrap_restored, is_restored_row};
 use folkmoot_core::types::ClusterId;
 use folkmoot_storage::archive::{RestoreRow, Rewrite};
@@ -197,7 +198,11 @@ fn create(
                 .put(batch);
 
             let members = cluster.members.clone();
-            let format = rows::restored_entry_format(&kept_rows).map_err(|error| error.to_string())?;
+            // An import has no previous release to return to.
+            let format = match is_from_etcd {
+                true => newest_entry_format(),
+                false => rows::restored_entry_format(&kept_rows).map_err(|error| error.to_string())?,
+            };
             bootstrap_restored(
                 batch,
                 before,

@@ -92,8 +92,6 @@ pub struct Settings {
     pub joins: bool,
     /// Further flags.
     pub flags: Vec<String>,
-    /// Further environment variables.
-    pub environment: Vec<(&'static str, &'static str)>,
 }
 
 impl Settings {
@@ -118,7 +116,6 @@ impl Settings {
             token: "etcd-cluster".into(),
             joins: false,
             flags: Vec::new(),
-            environment: Vec::new(),
         }
     }
 
@@ -149,7 +146,6 @@ impl Settings {
         }
         let client = self.client_url();
         command
-            .envs(self.environment.iter().copied())
             .args(["--name", &self.name])
             .arg("--data-dir")
             .arg(&self.data_dir)

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use folkmoot_core::format::ENTRY_FORMAT;
+use folkmoot_core::format::ENTRY_FORMAT_MIN;
 use folkmoot_core::limits;
 use folkmoot_core::node::NodeConfig;
 
@@ -450,10 +450,10 @@ impl Plan {
         if let Some(time) = self.writes_kept_for {
             config.writes_kept_for = std::time::Duration::from_nanos(time);
         }
-        // Several initial members act as a later release, so that they agree on its entry format under faults.
-        if self.members > 1 || self.writes_kept_for.is_some() {
-            config.newest_entry_format = ENTRY_FORMAT + 1;
-            config.has_bootstrapped = true;
+        // Several initial members agree on the newest entry format under faults. A single one stays at the oldest.
+        config.has_bootstrapped = self.members > 1 || self.writes_kept_for.is_some();
+        if !config.has_bootstrapped {
+            config.newest_entry_format = ENTRY_FORMAT_MIN;
         }
     }
 }

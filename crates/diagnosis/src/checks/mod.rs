@@ -210,7 +210,7 @@ fn unfinalized(cluster: &Cluster) -> Vec<Advice> {
     }
 
     let problem = "the upgrade is not finalized: members can return to the previous release, and features that need \
-                   the new format are refused";
+                   the new format are off, such as the retries of writes";
     let advice = Advice::new(Check::Unfinalized, problem, FirstStep::UpgradeStatus);
     vec![advice.with_remedy("Once you no longer need the way back", "folkmoot upgrade finalize")]
 }

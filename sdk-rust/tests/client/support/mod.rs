@@ -133,6 +133,12 @@ impl Server {
         builder.connect().await.expect("the server answers")
     }
 
+    /// Waits until a new member of Folkmoot has switched to the entry format with write ids.
+    pub async fn until_finalized(&self) {
+        let is_finalized = || self.kind == Kind::Etcd || self.process.log().contains("switched to a format");
+        eventually("the newest format", async || is_finalized().then_some(())).await;
+    }
+
     pub async fn proxy(&self) -> Proxy {
         Proxy::open(self.process.settings.client).await.expect("there is a free port")
     }

@@ -1,17 +1,10 @@
 schema: 1
 id: queue/lost-responses-duplicate-no-message
-about: A message is stored, delivered and removed once although the response to each step is lost.
+about: A message is delivered and removed once although the response to each step is lost.
 clauses: [Q-1, Q-3]
 actors:
   a: {}
 steps:
-  - {ctl: mute, args: {client: a, after: payload}}
-  - {actor: a, op: queue.enqueue, args: {name: q, value: payload}, async: true, save: sent}
-  - {ctl: wait_until, args: {prefix: q/items/, count: 1}}
-  - {ctl: muted, args: {client: a}}
-  - {ctl: drop_streams, args: {client: a}}
-  - {await: sent, expect: {error: AMBIGUOUS}}
-  - {ctl: delete, args: {prefix: q/items/}, expect: {result: {deleted: 1}}}
   - {ctl: put, args: {key: q/items/known, value: payload}}
   - {ctl: mute, args: {client: a, after: q/claims/known}}
   - {actor: a, op: queue.receive, args: {name: q, ttl: 60}, async: true, save: message}

@@ -158,7 +158,9 @@ fn print_commands(data_dirs: impl Iterator<Item = PathBuf>) -> Result<()> {
             continue;
         }
         for (_, command) in Entry::decode(entry.data.clone().into())?.commands {
-            writeln!(out, "{:?} {:x}", command.kind, command.body)?;
+            if command.id.as_ref().is_none_or(|id| !id.is_skipped) {
+                writeln!(out, "{:?} {:x}", command.kind, command.body)?;
+            }
         }
     }
     Ok(out.flush()?)

@@ -1,13 +1,13 @@
 schema: 1
-id: kv/a-lost-response-is-ambiguous
-about: A put whose response is lost is not repeated. The error reports that it may have been applied.
+id: kv/a-lost-large-response-is-ambiguous
+about: A lost response that is too large to remember gives an error, which reports that the put may have been applied.
 clauses: [C-3, C-8]
 actors:
   a: {}
 steps:
-  - {actor: a, op: kv.put, args: {key: k, value: before}}
+  - {actor: a, op: kv.put, args: {key: k, value: {$text: 20000}}}
   - {ctl: partition, args: {client: a, ways: from_store}}
-  - {actor: a, op: kv.put, args: {key: k, value: after}, async: true, save: put}
+  - {actor: a, op: kv.put, args: {key: k, value: after, prev: true}, async: true, save: put}
   - {ctl: wait_until, args: {prefix: k, value: after}}
   - {ctl: put, args: {key: k, value: later}}
   - {ctl: drop_streams, args: {client: a}}
