@@ -7,6 +7,7 @@ pub mod convert;
 mod kv;
 pub mod lease;
 mod lock;
+mod sdk;
 pub mod session;
 pub mod watching;
 
@@ -50,6 +51,8 @@ fn key_after(of: &Bytes, places: usize) -> Bytes {
 pub struct LoadConfig {
     /// Clients that read and write.
     pub kv_clients: usize,
+    /// Clients that read and write, and share one client of the SDK for their writes.
+    pub sdk_clients: usize,
     /// Clients that renew leases.
     pub lease_clients: usize,
     /// Clients that grant leases and let them expire.
@@ -67,7 +70,8 @@ pub struct LoadConfig {
 impl Default for LoadConfig {
     fn default() -> LoadConfig {
         LoadConfig {
-            kv_clients: 6,
+            kv_clients: 4,
+            sdk_clients: 3,
             lease_clients: 2,
             abandoning_clients: 1,
             lock_clients: 3,
@@ -194,6 +198,11 @@ impl Load {
         load.clients.spawn(observe(observer, context.clone()));
         for _ in 0..config.kv_clients {
             let session = load.session();
+            load.clients.spawn(kv::run(session, context.clone()));
+        }
+        let sdk = sdk::client(cluster);
+        for _ in 0..config.sdk_clients {
+            let session = load.session().writing_through(sdk.clone());
             load.clients.spawn(kv::run(session, context.clone()));
         }
         for _ in 0..config.lease_clients {

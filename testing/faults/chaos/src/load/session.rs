@@ -1,7 +1,7 @@
 //! One client: it sends its calls to one member at a time, and records each call with its outcome.
 //!
-//! A failed call is never retried implicitly, so every attempt is in the history. An error is recorded as a refusal
-//! only if it proves that the call had no effect. Any other error is recorded as an unknown outcome.
+//! Only the SDK retries a call, so every other attempt is in the history. An error is recorded as a refusal only if it
+//! proves that the call had no effect. Any other error is recorded as an unknown outcome.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use rand_chacha::ChaCha8Rng;
 use tonic::transport::Channel;
 use tonic::{Code, Response, Status};
 
-use super::convert;
+use super::{convert, sdk};
 use crate::cluster::Cluster;
 use crate::network::NodeIndex;
 use crate::wire;
@@ -59,6 +59,8 @@ pub struct Client {
     node: NodeIndex,
     /// Whether the client mostly stays with its member after a failure, even if that member is cut off.
     sticky: bool,
+    /// If set, sends the writes to members of its own choice.
+    sdk: Option<folkmoot_client::Client>,
 }
 
 type CallResult = (Option<pb::ResponseHeader>, h::ReplyBody);
@@ -84,7 +86,12 @@ impl Client {
             .collect();
         let node = rng.random_range(0..channels.len());
         let sticky = rng.random_bool(0.3);
-        Client { client, rng, operations: Vec::new(), clock, cluster, channels, node, sticky }
+        Client { client, rng, operations: Vec::new(), clock, cluster, channels, node, sticky, sdk: None }
+    }
+
+    /// Sends further puts, deletions and transactions through this client of the SDK.
+    pub fn writing_through(self, sdk: folkmoot_client::Client) -> Client {
+        Client { sdk: Some(sdk), ..self }
     }
 
     /// Returns the current member: its index, its id and the connection to it.
@@ -107,18 +114,12 @@ impl Client {
     /// failure the client normally switches members (see [`Self::after_failure`]), unless the refusal is about the
     /// stored data, such as a compacted revision.
     pub async fn call(&mut self, request: h::Request) -> Option<h::Reply> {
-        let (_, known, channel) = self.target();
         let invoked = self.clock.now();
-        let response = tokio::time::timeout(CALL_TIMEOUT, send(channel, &request)).await;
-        let response = response.unwrap_or_else(|_| Err(Status::deadline_exceeded("no response in time")));
+        let (member, outcome) = self.member_and_outcome(&request).await;
         let completed = Some(self.clock.now());
-        let (member, outcome, reply) = match response {
-            Ok((header, body)) => {
-                let header = header.unwrap_or_default();
-                let reply = h::Reply { revision: header.revision, body };
-                (header.member_id, h::Outcome::Ok(reply.clone()), Some(reply))
-            }
-            Err(status) => (known, outcome_of(&status), None),
+        let reply = match &outcome {
+            h::Outcome::Ok(reply) => Some(reply.clone()),
+            _ => None,
         };
         let elsewhere = match &outcome {
             h::Outcome::Ok(_) => false,
@@ -137,6 +138,24 @@ impl Client {
             self.after_failure().await;
         }
         reply
+    }
+
+    async fn member_and_outcome(&self, request: &h::Request) -> (h::MemberId, h::Outcome) {
+        if let Some(client) = &self.sdk
+            && let Some(written) = sdk::write(client, request).await
+        {
+            return written;
+        }
+
+        let (_, known, channel) = self.target();
+        let response = tokio::time::timeout(CALL_TIMEOUT, send(channel, request)).await;
+        match response.unwrap_or_else(|_| Err(Status::deadline_exceeded("no response in time"))) {
+            Ok((header, body)) => {
+                let header = header.unwrap_or_default();
+                (header.member_id, h::Outcome::Ok(h::Reply { revision: header.revision, body }))
+            }
+            Err(status) => (known, outcome_of(&status)),
+        }
     }
 
     /// Pauses after a failure and switches to another member. A sticky client usually stays with its member instead.
