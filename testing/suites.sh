@@ -139,12 +139,14 @@ stalls() {
     --stalls "$STALLS" --jobs "$JOBS" "$@"
 }
 
-silent_member() {
+# single_faults SCRIPT ARGUMENT...: runs a script of testing/faults with four SDKs, in namespaces of its own.
+single_faults() {
   local language adapters=()
   for language in rust python node go; do adapters+=(--adapter "$language=$(actor $language)"); done
-  PATH=$PATH:/usr/sbin with_binary with_node unshare --mount --net python3 testing/faults/silent_member.py \
-    "${adapters[@]}" --etcd-client "$GO_BIN/etcd-actor" --start "$START" --rounds "$ROUNDS" "$@"
+  PATH=$PATH:/usr/sbin with_binary with_node unshare --mount --net python3 "testing/faults/$1" \
+    "${adapters[@]}" --start "$START" "${@:2}"
 }
+silent_member() { single_faults silent_member.py --etcd-client "$GO_BIN/etcd-actor" --rounds "$ROUNDS" "$@"; }
 
 soak() {
   PYTHONPATH=$TARGET/soak/sdks:$TARGET/soak/packages with_node "$SDK_PYTHON" testing/soak/run.py \

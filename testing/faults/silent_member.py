@@ -72,9 +72,10 @@ def goals(fault: str, role: str) -> Figures:
     is_leader = role == "leader"
     delay = 4 if is_leader else 2
     limits: Figures = {READ: 3 if is_leader else 1, FAILED_READS: 0, FAILED_COMMANDS: 0, LOST: 0}
+    limits |= {WRITE: 4 if is_leader else 1.5, FAILED_WRITES: 0, RESTARTS: 0}
     if fault == "disk hung":
         delay = 5 if is_leader else 4
-        limits |= {ETCD_FAILURES: 0, ETCD_WATCH: delay}
+        limits |= {WRITE: delay, ETCD_FAILURES: 0, ETCD_WATCH: delay}
     return limits | {WATCH: delay, AGENT: delay, HANDOVER: delay}
 
 

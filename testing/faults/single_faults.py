@@ -38,10 +38,14 @@ class Link:
             run(*ip, "link", "set", self._device, "up")
             run(*ip, "link", "set", "lo", "up")
 
-    def drop_packets(self) -> None:
-        """Drops all packets in both directions, from now on."""
+    @contextlib.contextmanager
+    def dropping_packets(self) -> Iterator[None]:
+        """Drops all packets in both directions."""
         for ip, _, other in self._ends:
             run(*ip, "neighbour", "replace", other, "lladdr", NOBODY, "dev", self._device, "nud", "permanent")
+        yield
+        for ip, _, other in self._ends:
+            run(*ip, "neighbour", "delete", other, "dev", self._device)
 
 
 def enter(pid: int) -> list[str]:
@@ -95,6 +99,7 @@ def killed(cluster: Cluster) -> Iterator[None]:
     """The standard against which the other faults are measured."""
     cluster.victim.kill()
     yield
+    cluster.victim.start()
 
 
 @contextlib.contextmanager
@@ -102,21 +107,21 @@ def paused(cluster: Cluster) -> Iterator[None]:
     """The kernel still accepts connections and data."""
     cluster.victim.pause()
     yield
+    cluster.victim.resume()
 
 
 @contextlib.contextmanager
 def packets_dropped(cluster: Cluster) -> Iterator[None]:
     """As if the machine had vanished."""
-    cluster.peer_link.drop_packets()
-    cluster.client_link.drop_packets()
-    yield
+    with cluster.peer_link.dropping_packets(), cluster.client_link.dropping_packets():
+        yield
 
 
 @contextlib.contextmanager
 def cut_off_from_peers(cluster: Cluster) -> Iterator[None]:
     """Clients still reach the member."""
-    cluster.peer_link.drop_packets()
-    yield
+    with cluster.peer_link.dropping_packets():
+        yield
 
 
 @contextlib.contextmanager
