@@ -122,7 +122,7 @@ errors! {
     ResponseTooLarge = InvalidArgument, "etcdserver: request would read more than 64 MiB, nothing was done; use single ranges, or a deletion without prev_kv";
     /// A write was applied, but its response exceeds `RESPONSE_BYTES_MAX`, or the values that the response needs were
     /// compacted in the meantime. The status code is one that clients do not retry. Not in etcd.
-    AppliedWithoutResponse = OutOfRange, "etcdserver: request applied, but its answer is above 64 MiB or no longer available; do not repeat it, read the keys";
+    AppliedWithoutResponse = OutOfRange, "etcdserver: request applied, but its answer is too large (64 MiB, or 16 KiB for a retry) or no longer available; a transaction may have taken either branch; do not repeat it, read the keys";
     /// Too many accepted requests are pending. Sent as `Unknown`, as in etcd.
     TooManyRequests = Unknown, "etcdserver: too many requests";
     /// Authentication cannot be enabled without the user `root`.
@@ -208,7 +208,7 @@ errors! {
     /// The request needs a format that the previous release cannot read. Not in etcd.
     NotFinalized = FailedPrecondition, "etcdserver: request needs the format of this release, upgrade all members and run 'folkmoot upgrade finalize'";
     /// This attempt of a write with an id had no effect, and the member can't tell whether another had. Not in etcd.
-    WriteUnknown = FailedPrecondition, "folkmoot: cannot tell whether an earlier attempt of this write was applied";
+    WriteUnknown = FailedPrecondition, "folkmoot: cannot tell whether an earlier attempt of this write was applied, as after a restart";
 }
 
 /// A failure that is local to this member and not caused by a client. The member must stop, because its state could

@@ -24,7 +24,7 @@ const (
 	// question is the value of a request that has no id, and only asks for the member's position.
 	question = "?"
 	// writeUnknown is the error of an attempt that had no effect, and says nothing about the others.
-	writeUnknown = "folkmoot: cannot tell whether an earlier attempt of this write was applied"
+	writeUnknown = "folkmoot: cannot tell whether an earlier attempt of this write was applied, as after a restart"
 
 	// positionRefreshAfter is the age of a position from which a read asks for another.
 	positionRefreshAfter = time.Second

@@ -20,7 +20,8 @@ const LOGGED_HEADER: &str = "folkmoot-logged";
 /// The value of a request that has no id, and only asks for the member's position.
 pub(super) const QUESTION: HeaderValue = HeaderValue::from_static("?");
 /// The error of an attempt that had no effect, and says nothing about the others.
-const UNKNOWN: &str = "folkmoot: cannot tell whether an earlier attempt of this write was applied";
+const UNKNOWN: &str =
+    "folkmoot: cannot tell whether an earlier attempt of this write was applied, as after a restart";
 
 /// Age of a position from which a read asks for another.
 const REFRESH_AFTER: Duration = Duration::from_secs(1);

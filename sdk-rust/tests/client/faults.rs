@@ -45,7 +45,8 @@ on_each! {
         }
     }
 
-    async fn c_2_an_unresponsive_member_fails_one_write_and_is_used_again_once_it_responds(server) {
+    async fn c_2_an_unresponsive_member_fails_one_write_only_on_etcd_and_is_used_again_once_it_responds(server) {
+        server.until_finalized().await;
         // Wait for a leader first, because the election may take longer than the request timeout.
         drop(server.client().await);
         let silent = server.proxy().await;
@@ -62,7 +63,7 @@ on_each! {
         for n in 0..20 {
             failed += usize::from(client.put("k", n.to_string()).await.is_err());
         }
-        assert_eq!(failed, 1);
+        assert_eq!(failed, usize::from(server.kind == folkmoot_harness::Kind::Etcd));
         silent.set(Faults::NONE);
         eventually("writes at the member that answers again", async || {
             let before = silent.carried();
