@@ -93,7 +93,7 @@ func (c *Client) InEnvironment(name string) (*Client, error) {
 // KV returns etcd's key-value interface, within the client's environment and namespace. Its errors have the type
 // [Error].
 //
-// A read is retried until the request timeout. A write is retried only if it was certainly not applied, and otherwise
+// A call is retried until the request timeout, and a write applies at most once. If its outcome stays unknown, it
 // fails with [ErrAmbiguous] or [ErrDeadlineExceeded]. A response may have half of FOLKMOOT_MAX_VIEW_BYTES, by default
 // 32 MiB. GetStream is not supported.
 func (c *Client) KV() clientv3.KV { return checkedKV{store.Of(c)} }

@@ -22,7 +22,7 @@ const (
 	ErrDeadlineExceeded Code = store.DeadlineExceeded
 	// ErrUnavailable means that no member could serve the call.
 	ErrUnavailable Code = store.Unavailable
-	// ErrAmbiguous means that the response to a write was lost. The write may have been applied, or may yet be.
+	// ErrAmbiguous means that the outcome of a write is unknown. It may have been applied, or may yet be.
 	ErrAmbiguous Code = store.Ambiguous
 	// ErrAuthFailed means that the store rejected the credentials or the client certificate.
 	ErrAuthFailed Code = store.AuthFailed

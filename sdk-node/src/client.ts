@@ -347,7 +347,7 @@ export class Client implements AsyncDisposable {
     const get = kv.getIn(keys, options)
     return kv.getResult(await call(options, (cancel) => this.#native.get(get, cancel)))
   }
-  /** Sets the value of a key. The put is sent once, and rejects with `AMBIGUOUS` if its response is lost. */
+  /** Sets the value of a key. It applies at most once, and rejects with `AMBIGUOUS` if its outcome is unknown. */
   async put(key: Bytes, value: Bytes, options?: kv.PutOptions & CallOptions): Promise<kv.PutResult> {
     if (options === undefined) {
       return await plainPut(this.#native, check.bytes('key', key), check.bytes('value', value))
@@ -355,7 +355,7 @@ export class Client implements AsyncDisposable {
     const put = kv.putIn(key, value, options)
     return kv.putResult(await call(options, (cancel) => this.#native.put(put, cancel)))
   }
-  /** Deletes one key or a range of keys. The request is sent once, like a put. */
+  /** Deletes one key or a range of keys. The request applies at most once, like a put. */
   async delete(keys: kv.KeysLike, options?: kv.DeleteOptions & CallOptions): Promise<kv.DeleteResult> {
     const del = kv.deleteIn(keys, options)
     return kv.deleteResult(await call(options, (cancel) => this.#native.delete(del, cancel)))
@@ -540,7 +540,7 @@ export class Client implements AsyncDisposable {
   }
   /**
    * Runs `body` as one serializable transaction, and returns its result. `body` runs again after a conflict, so it
-   * must have no other effects. If it throws, nothing is written. A lost response rejects with `AMBIGUOUS`.
+   * must have no other effects. If it throws, nothing is written. An unknown outcome rejects with `AMBIGUOUS`.
    */
   async stm<T>(body: (tx: Stm) => Promise<T> | T, options?: CallOptions): Promise<T> {
     check.callable('body', body)
@@ -585,7 +585,7 @@ export class Client implements AsyncDisposable {
       return result
     })
   }
-  /** Appends a message to a queue, and returns its id. Rejects with `AMBIGUOUS` if the response is lost. */
+  /** Appends a message to a queue, and returns its id. Rejects with `AMBIGUOUS` if the outcome is unknown. */
   async enqueue(name: string, value: Bytes, options?: CallOptions): Promise<string> {
     const args = [check.text('name', name), check.bytes('value', value)] as const
     return call(options, (cancel) => this.#native.enqueue(...args, cancel))

@@ -47,7 +47,7 @@ export class DeadlineExceededError extends FolkmootError {
 export class UnavailableError extends FolkmootError {
   override name = 'UnavailableError'
 }
-/** The response to a write was lost. The write may have been applied, or may be applied later. */
+/** The outcome of a write is unknown. It may have been applied, or may be applied later. */
 export class AmbiguousError extends FolkmootError {
   override name = 'AmbiguousError'
 }

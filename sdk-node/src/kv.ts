@@ -342,7 +342,7 @@ export class Txn {
     build(this.#failure)
     return this
   }
-  /** Runs the transaction. A write is sent once, and rejects with `AMBIGUOUS` if the response is lost. */
+  /** Runs the transaction. It applies at most once, and rejects with `AMBIGUOUS` if the outcome is unknown. */
   commit(options?: CallOptions): Promise<TxnResult> {
     return this.#commit(this.native, options)
   }

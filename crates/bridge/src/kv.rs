@@ -16,7 +16,7 @@ impl Client {
         ffi_future(async { Ok(client.get(get).await?) }).await
     }
 
-    /// Stores a value under a key. The request is sent once; if the answer is lost, the error is `AMBIGUOUS`.
+    /// Stores a value under a key. The put applies at most once; if its outcome stays unknown, the error is `AMBIGUOUS`.
     ///
     /// # Cancel safety
     /// If the future is dropped, the change may or may not be applied. This is true of all writes.
@@ -25,13 +25,13 @@ impl Client {
         ffi_future(async { Ok(client.put_with(put).await?) }).await
     }
 
-    /// Deletes one key or a range of keys. The request is sent once, like a put.
+    /// Deletes one key or a range of keys. The request applies at most once, like a put.
     pub async fn delete(&self, delete: sdk::Delete) -> Result<sdk::DeleteResponse, BridgeError> {
         let client = self.sdk()?;
         ffi_future(async { Ok(client.delete(delete).await?) }).await
     }
 
-    /// Commits a transaction. The request is sent once, like a put, but a transaction without writes is retried.
+    /// Commits a transaction. It applies at most once, like a put.
     pub async fn commit(&self, txn: sdk::Txn) -> Result<sdk::TxnResponse, BridgeError> {
         let client = self.sdk()?;
         ffi_future(async { Ok(client.commit(txn).await?) }).await

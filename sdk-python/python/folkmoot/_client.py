@@ -79,8 +79,8 @@ class Client(ClientBase):
     event loops and threads can share a client. In a forked child it opens new connections. Pickling a client
     saves only its configuration.
 
-    A read is retried on other members until ``request_timeout``. A write is sent once, and raises
-    ``Ambiguous`` if its response is lost. A cancelled call may or may not have been applied.
+    A call is retried on other members until ``request_timeout``. A write applies at most once, and raises
+    ``Ambiguous`` if its outcome stays unknown. A cancelled call may or may not have been applied.
     """
 
     def __init__(
@@ -481,7 +481,7 @@ class Client(ClientBase):
         """Run ``body`` as one serializable transaction, and return its result.
 
         ``body`` runs again after a conflict, so it must have no other effects. If it raises an exception,
-        nothing is written. A commit whose response is lost raises ``Ambiguous``.
+        nothing is written. A commit whose outcome stays unknown raises ``Ambiguous``.
         """
         enc.function(body, "body")
         stm = self._native.stm()
@@ -526,7 +526,7 @@ class Client(ClientBase):
             return result
 
     async def enqueue(self, name: str, value: Text) -> str:
-        """Append a message to a queue, and return its id. Raises ``Ambiguous`` if the response is lost."""
+        """Append a message to a queue, and return its id. Raises ``Ambiguous`` if the outcome stays unknown."""
         return await settle(self._native.enqueue(enc.text(name, "name"), enc.data(value, "value")))
 
     async def consume(

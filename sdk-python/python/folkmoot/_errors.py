@@ -83,7 +83,7 @@ class Unavailable(FolkmootError, ConnectionError):
 
 
 class Ambiguous(FolkmootError):
-    """The response to a write was lost. The write may have been applied, or may be applied later."""
+    """The outcome of a write is unknown. It may have been applied, or may be applied later."""
 
     code = "AMBIGUOUS"
 

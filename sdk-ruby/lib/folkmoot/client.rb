@@ -3,8 +3,8 @@
 module Folkmoot
   # A client of Folkmoot or etcd. It is thread-safe; create one, and share it. After a fork, it opens new connections.
   #
-  # Reads are retried on other members until the request times out. A write is sent once, and raises {Ambiguous} if its
-  # response is lost.
+  # Calls are retried on other members until the request times out. A write applies at most once, and raises
+  # {Ambiguous} if its outcome stays unknown.
   class Client
     include Administration
     include Recipes

@@ -40,7 +40,7 @@ module Folkmoot
   # No member was able to serve the call; nothing was applied.
   class Unavailable < Error; end
 
-  # The response to a write was lost.
+  # The outcome of a write is unknown.
   class Ambiguous < Error; end
 
   # The store rejected the name and password, or the certificate.

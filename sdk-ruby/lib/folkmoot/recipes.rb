@@ -67,7 +67,7 @@ module Folkmoot
     # Yields an {Stm}, commits its writes atomically, and returns the value of the block.
     #
     # The block runs again after a conflict, so it must have no other effects. It writes nothing if it ends with an
-    # exception, +break+ or +return+. Raises {Ambiguous} if the response to the commit is lost.
+    # exception, +break+ or +return+. Raises {Ambiguous} if the outcome of the commit stays unknown.
     def stm(&block)
       handle = Calls.now { @handle.stm }
       # Not +loop+, which would swallow a StopIteration from the block.
@@ -98,7 +98,7 @@ module Folkmoot
       Calls.scoped(body) { Guard.new(handle = Calls.await { @handle.enter_barrier(_1, *arguments) }) }
     end
 
-    # Appends a message to a queue, and returns its id. Raises {Ambiguous} if the response is lost.
+    # Appends a message to a queue, and returns its id. Raises {Ambiguous} if the outcome stays unknown.
     def enqueue(name, value) = Calls.await { @handle.enqueue(_1, Arg.text(name, :name), Arg.bytes(value, :value)) }
 
     # Waits at most +timeout+ for the next {Message} of a queue. With a block, works like {Mutex#synchronize}: the

@@ -72,7 +72,7 @@ module Folkmoot
 
     def delete(...) = and_then(Op.delete(...))
 
-    # Runs the transaction. It is sent once, and raises {Ambiguous} if the response is lost.
+    # Runs the transaction. It applies at most once, and raises {Ambiguous} if the outcome stays unknown.
     def commit = Calls.await { @handle.commit(_1, Raw::Txn.new(**@parts)) }
 
     protected

@@ -16,8 +16,8 @@ import org.jspecify.annotations.Nullable;
 /**
  * A client of Folkmoot or etcd. It is thread-safe; create one, and share it.
  *
- * <p>Reads are retried on other members until the request times out. A write is sent once, and fails with {@code
- * Ambiguous} if its response is lost.
+ * <p>Calls are retried on other members until the request times out. A write applies at most once, and fails with
+ * {@code Ambiguous} if its outcome stays unknown.
  */
 public final class Client implements AutoCloseable {
     private final NativeClient handle;

@@ -100,7 +100,7 @@ public abstract sealed class FolkmootException extends RuntimeException {
         }
     }
 
-    /** The response to a write was lost. */
+    /** The outcome of a write is unknown. */
     public static final class Ambiguous extends FolkmootException {
         private Ambiguous(Failure failure) {
             super(failure);

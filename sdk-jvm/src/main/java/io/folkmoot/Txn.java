@@ -46,7 +46,7 @@ public final class Txn extends Op {
         return andThen(Delete.of(Keys.one(key)));
     }
 
-    /** Runs the transaction. It is sent once, and fails with {@code Ambiguous} if the response is lost. */
+    /** Runs the transaction. It applies at most once, and fails with {@code Ambiguous} if the outcome is unknown. */
     public TxnResponse commit() {
         return Calls.await(commitAsync());
     }

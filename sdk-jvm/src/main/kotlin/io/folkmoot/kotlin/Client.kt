@@ -58,8 +58,8 @@ import kotlinx.coroutines.runBlocking
 /**
  * A client of Folkmoot or etcd. It is thread-safe; create one, and share it.
  *
- * Reads are retried on other members until the request times out. A write is sent once, and fails with `Ambiguous` if
- * its response is lost. Errors are subclasses of the sealed [io.folkmoot.FolkmootException].
+ * Calls are retried on other members until the request times out. A write applies at most once, and fails with
+ * `Ambiguous` if its outcome stays unknown. Errors are subclasses of the sealed [io.folkmoot.FolkmootException].
  *
  * @property java the same client, for code in Java
  */
