@@ -114,7 +114,7 @@ def test_cf_23_a_callback_runs_in_each_forked_worker(folkmoot_server: Store, nam
     assert run_script(FORK_WITH_CALLBACK, folkmoot_server.endpoint, name) == "{'n': 1} {'n': 2}\n" * 2
 
 
-def test_c_3_the_write_of_a_forked_worker_is_no_repeat_of_a_siblings(folkmoot_server: Store, name: str) -> None:
+def test_c_3_forked_workers_share_no_write_ids(folkmoot_server: Store, name: str) -> None:
     assert run_script(FORK_AND_WRITE, folkmoot_server.endpoint, name) == "True True True\n"
 
 
