@@ -526,7 +526,7 @@ class Client(ClientBase):
             return result
 
     async def enqueue(self, name: str, value: Text) -> str:
-        """Append a message to a queue, and return its id. Raises ``Ambiguous`` if the outcome stays unknown."""
+        """Append a message to a queue, and return its id. Raises ``Ambiguous`` if the outcome is unknown."""
         return await settle(self._native.enqueue(enc.text(name, "name"), enc.data(value, "value")))
 
     async def consume(

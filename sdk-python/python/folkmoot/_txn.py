@@ -42,5 +42,5 @@ class Txn(TxnBase):
         return self.then(Op.delete(keys))
 
     async def commit(self) -> TxnResult:
-        """Run the transaction. It applies at most once, and raises ``Ambiguous`` if the outcome stays unknown."""
+        """Run the transaction, at most once. Raises ``Ambiguous`` if the outcome is unknown."""
         return await run(Call(self._commit(self._build()), conv.txn_result))

@@ -519,7 +519,7 @@ class Client(ClientBase):
             return result
 
     def enqueue(self, name: str, value: Text) -> str:
-        """Append a message to a queue, and return its id. Raises ``Ambiguous`` if the outcome stays unknown."""
+        """Append a message to a queue, and return its id. Raises ``Ambiguous`` if the outcome is unknown."""
         return settle(self._native.enqueue(enc.text(name, "name"), enc.data(value, "value")))
 
     def consume(

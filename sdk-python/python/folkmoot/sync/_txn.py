@@ -43,5 +43,5 @@ class Txn(TxnBase):
         return self.then(Op.delete(keys))
 
     def commit(self) -> TxnResult:
-        """Run the transaction. It applies at most once, and raises ``Ambiguous`` if the outcome stays unknown."""
+        """Run the transaction, at most once. Raises ``Ambiguous`` if the outcome is unknown."""
         return run(Call(self._commit(self._build()), conv.txn_result))
