@@ -1,8 +1,9 @@
 package registry
 
 import (
-	"math/rand/v2"
 	"time"
+
+	"github.com/folkmoot/folkmoot/sdk-go/internal/store"
 )
 
 const (
@@ -26,7 +27,7 @@ func uniqueName() string {
 func randomDigits(length int) string {
 	text := make([]byte, length)
 	for at := range text {
-		text[at] = digits[rand.IntN(len(digits))]
+		text[at] = digits[store.UniqueNumber()%uint64(len(digits))]
 	}
 	return string(text)
 }

@@ -3,12 +3,13 @@ package registry
 import (
 	"cmp"
 	"fmt"
-	"math/rand/v2"
 	"os"
 	"strconv"
 	"strings"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/folkmoot/folkmoot/sdk-go/internal/store"
 )
 
 // worker is a registration's entry in the record of its instance.
@@ -24,7 +25,7 @@ type worker struct {
 }
 
 func newWorker() worker {
-	return worker{id: fmt.Sprintf("%016x", rand.Uint64()), pid: uint32(os.Getpid()), pidNamespace: pidNamespace()}
+	return worker{id: fmt.Sprintf("%016x", store.UniqueNumber()), pid: uint32(os.Getpid()), pidNamespace: pidNamespace()}
 }
 
 func parseWorker(entry string) (parsed worker, ok bool) {

@@ -3,7 +3,6 @@ package store
 import (
 	"context"
 	"math"
-	"math/rand/v2"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -18,7 +17,7 @@ func seconds(count int64) time.Duration {
 // Grant creates a lease, and returns it with the TTL that the store has granted.
 func (s *Store) Grant(ctx context.Context, ttl time.Duration) (clientv3.LeaseID, time.Duration, error) {
 	// The client chooses the id, so that a repeated request leaves no second lease.
-	request := &pb.LeaseGrantRequest{ID: 1 + rand.Int64N(math.MaxInt64), TTL: int64(math.Ceil(ttl.Seconds()))}
+	request := &pb.LeaseGrantRequest{ID: 1 + int64(UniqueNumber()%math.MaxInt64), TTL: int64(math.Ceil(ttl.Seconds()))}
 	var response pb.LeaseGrantResponse
 	c := call{method: pb.Lease_LeaseGrant_FullMethodName, safety: idempotent, backoff: BackoffWithin(ttl)}
 	err := s.invoke(ctx, c, request, &response)

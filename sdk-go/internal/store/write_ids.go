@@ -169,8 +169,8 @@ func (w *write) askPosition(ctx context.Context, s *Store, m *member, channel *l
 	return failed
 }
 
-// uniqueNumber comes from the operating system. The clones of a virtual machine would share the state of math/rand.
-func uniqueNumber() uint64 {
+// UniqueNumber comes from the operating system. The clones of a virtual machine would share the state of math/rand.
+func UniqueNumber() uint64 {
 	var bytes [8]byte
 	_, _ = rand.Read(bytes[:])
 	return binary.NativeEndian.Uint64(bytes[:])
@@ -178,12 +178,12 @@ func uniqueNumber() uint64 {
 
 func (w *write) takeID(position string) {
 	const halfBits = 32
-	random := uniqueNumber() >> halfBits
+	random := UniqueNumber() >> halfBits
 	ids := w.ids
 	ids.mu.Lock()
 	defer ids.mu.Unlock()
 	if ids.count == 0 {
-		ids.nonce = uniqueNumber()
+		ids.nonce = UniqueNumber()
 	}
 
 	w.number = uint64(ids.count)<<halfBits | random
@@ -198,7 +198,7 @@ func (w *write) idRefused() {
 	w.idRefusals++
 	w.ids.mu.Lock()
 	defer w.ids.mu.Unlock()
-	w.ids.nonce = uniqueNumber()
+	w.ids.nonce = UniqueNumber()
 }
 
 // close gives up the id. A further attempt is a new write.

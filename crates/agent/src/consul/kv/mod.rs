@@ -343,7 +343,7 @@ impl Store {
         Ok(())
     }
 
-    /// Sends a transaction once. Returns `None`, after a pause, if it was not applied and another attempt may succeed.
+    /// Makes one attempt at a transaction. Returns `None`, after a pause, if it was not applied and another attempt may succeed.
     async fn commit(&self, caller: &Caller, transaction: Txn) -> Result<Option<TxnResponse>> {
         let note_conflict = || {
             KV_CONFLICTS.add(1);
