@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use folkmoot_trust::Trust;
 use tokio::sync::Semaphore;
-use tokio_rustls::rustls::server::NoServerSessionStorage;
+use tokio_rustls::rustls::server::{NoServerSessionStorage, ResolvesServerCert};
 use tokio_rustls::rustls::sign::SingleCertAndKey;
 use tokio_rustls::rustls::{self, ServerConfig};
 use tokio_rustls::{LazyConfigAcceptor, TlsStream};
@@ -16,7 +16,8 @@ use tokio_rustls::{LazyConfigAcceptor, TlsStream};
 use crate::certificate::Certificate;
 use crate::clients::{ClientCertificates, Clients};
 use crate::error::{TlsError, explain};
-use crate::files::{Identity, SettingFile};
+use crate::files::{self, Identity};
+use crate::issued::IssuedCertificate;
 use crate::options::{TlsOptions, TlsProtocol};
 use crate::protocol::Protocol;
 use crate::reload::Reloaded;
@@ -159,15 +160,14 @@ impl Handshakes {
         options.check()?;
 
         let identity = Identity::of_server(options);
-        let identity = identity.ok_or_else(|| TlsError("TLS requires cert-file and key-file".into()))?;
         let files: Vec<PathBuf> =
-            identity.paths().into_iter().chain(options.trusted_ca_file.clone()).collect();
+            identity.iter().flat_map(Identity::paths).chain(options.trusted_ca_file.clone()).collect();
         let alpn: Vec<Vec<u8>> = alpn.iter().map(|name| name.to_vec()).collect();
         let revocations = Revocations::start(options.crl_file.as_deref())?;
 
         let options = options.clone();
         let revoked = Arc::clone(&revocations);
-        let make = move || Settings::load(&options, &protocol, &identity, &revoked, &alpn);
+        let make = move || Settings::load(&options, &protocol, identity.as_ref(), &revoked, &alpn);
         let clients = Arc::new(Clients::default());
         let connected = Arc::clone(&clients);
         let changed =
@@ -209,29 +209,33 @@ impl Settings {
     fn load(
         options: &TlsOptions,
         protocol: &Protocol,
-        identity: &Identity,
+        identity: Option<&Identity>,
         revocations: &Arc<Revocations>,
         alpn: &[Vec<u8>],
     ) -> Result<Self, TlsError> {
         let Protocol { provider, versions } = protocol;
-        let key = identity.load(provider)?;
-        identity.warn_unless_valid(&key);
-        let Credentials { expiries, trust, .. } = Credentials::load(options, Some(identity), provider)?;
+        let certificate: Arc<dyn ResolvesServerCert> = match (identity, &options.issuance) {
+            (Some(identity), _) => {
+                let key = identity.load(provider)?;
+                identity.warn_unless_valid(&key);
+                Arc::new(SingleCertAndKey::from(key))
+            }
+            (None, Some(issuance)) => IssuedCertificate::new(issuance)?,
+            (None, None) => return Err(TlsError("TLS requires cert-file and key-file".into())),
+        };
+        let Credentials { expiries, trust, .. } = Credentials::load(options, identity, provider)?;
 
         let builder = ServerConfig::builder_with_provider(Arc::clone(provider))
             .with_protocol_versions(versions)
             .map_err(|error| TlsError(format!("versions and cipher suites of TLS do not fit: {error}")))?;
-        let builder = match &options.trusted_ca_file {
+        let builder = match files::trust(options, provider)? {
             None => builder.with_no_client_auth(),
-            Some(file) => {
-                let trust = SettingFile::new("trusted-ca-file", file).trust(provider)?;
-                builder.with_client_cert_verifier(verifier(trust, revocations, options, provider))
-            }
+            Some(trust) => builder.with_client_cert_verifier(verifier(trust, revocations, options, provider)),
         };
 
-        let mut config = builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(key)));
+        let mut config = builder.with_cert_resolver(certificate);
         config.alpn_protocols = alpn.to_vec();
-        if options.trusted_ca_file.is_some() {
+        if options.has_authorities() {
             // Disable session resumption: the certificate of a resumed session would not be verified again.
             config.session_storage = Arc::new(NoServerSessionStorage {});
             config.send_tls13_tickets = 0;

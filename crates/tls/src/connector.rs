@@ -12,7 +12,8 @@ use tokio_rustls::rustls::{CertificateError, ClientConfig};
 use tokio_rustls::{TlsConnector, TlsStream};
 
 use crate::error::TlsError;
-use crate::files::{Identity, SettingFile, authorities_of_the_system};
+use crate::files::{self, Identity, authorities_of_the_system};
+use crate::issued::IssuedCertificate;
 use crate::options::{TlsOptions, TlsProtocol};
 use crate::protocol::Protocol;
 use crate::reload::Reloaded;
@@ -174,9 +175,9 @@ fn load(
         .map_err(|error| TlsError(format!("versions and cipher suites of TLS do not fit: {error}")))?;
 
     let verifying = |trust| verifier(trust, revocations, options, provider);
-    let verifier = match &options.trusted_ca_file {
+    let verifier = match files::trust(options, provider)? {
         _ if trusts_any(options) => Verifier::accepting_any(provider),
-        Some(file) => verifying(SettingFile::new("trusted-ca-file", file).trust(provider)?),
+        Some(trust) => verifying(trust),
         None => match authorities_of_the_system(provider) {
             Some(trust) => verifying(trust),
             None => Verifier::new(provider, Vec::new(), |_| Err(CertificateError::UnknownIssuer)),
@@ -184,8 +185,8 @@ fn load(
     };
     let builder = builder.dangerous().with_custom_certificate_verifier(verifier);
 
-    let mut config = match identity {
-        Some(identity) => {
+    let mut config = match (identity, &options.issuance) {
+        (Some(identity), _) => {
             let key = identity.load(provider)?;
             if common_name == CommonName::Forbidden {
                 identity.check_anonymous(&key)?;
@@ -193,7 +194,8 @@ fn load(
             identity.warn_unless_valid(&key);
             builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(key)))
         }
-        None => builder.with_no_client_auth(),
+        (None, Some(issuance)) => builder.with_client_cert_resolver(IssuedCertificate::new(issuance)?),
+        (None, None) => builder.with_no_client_auth(),
     };
 
     // Disable session resumption: the certificate of a resumed session would not be verified again.

@@ -69,6 +69,29 @@ impl SettingFile {
     }
 }
 
+/// Returns the authorities that sign the certificates of the other side: those of the file, and the cluster's own.
+pub(crate) fn authorities(options: &TlsOptions) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+    let mut all = match &options.trusted_ca_file {
+        Some(path) => folkmoot_trust::authorities(&SettingFile::new("trusted-ca-file", path).read()?),
+        None => Vec::new(),
+    };
+    if let Some(issuance) = options.issuance.as_ref().filter(|issuance| issuance.is_mutual) {
+        all.extend(folkmoot_trust::authorities(issuance.ca.bundle().as_bytes()));
+    }
+    Ok(all)
+}
+
+/// Returns [`authorities`] for the check of the other side; `None` if there are none. Fails if the file has none.
+pub(crate) fn trust(options: &TlsOptions, provider: &CryptoProvider) -> Result<Option<Trust>, TlsError> {
+    if let Some(path) = &options.trusted_ca_file {
+        let of_file = SettingFile::new("trusted-ca-file", path).trust(provider)?;
+        if options.issuance.is_none() {
+            return Ok(Some(of_file));
+        }
+    }
+    Ok(Trust::new(authorities(options)?, provider))
+}
+
 /// A certificate and its private key.
 #[derive(Clone, Debug)]
 pub(crate) struct Identity {

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use crate::certificate::Certificate;
 use crate::error::TlsError;
+use crate::issued::Issuance;
 
 /// TLS files and rules for either client connections or peer connections.
 ///
@@ -15,6 +16,8 @@ pub struct TlsOptions {
     pub cert_file: Option<PathBuf>,
     /// Private key of the certificate (PEM).
     pub key_file: Option<PathBuf>,
+    /// Takes the place of these two files.
+    pub issuance: Option<Issuance>,
     /// Certificate for connections that this server opens itself. Without it, `cert_file` is used.
     pub client_cert_file: Option<PathBuf>,
     /// Private key of `client_cert_file`.
@@ -42,9 +45,14 @@ impl TlsOptions {
         self.has_certificate() || self.auto_tls
     }
 
-    /// Returns whether a certificate or a key is given.
+    /// Returns whether a certificate or a key is given, or the means to issue them.
     pub fn has_certificate(&self) -> bool {
-        self.cert_file.is_some() || self.key_file.is_some()
+        self.cert_file.is_some() || self.key_file.is_some() || self.issuance.is_some()
+    }
+
+    /// Returns whether there are authorities that sign the certificates of the other side.
+    pub(crate) fn has_authorities(&self) -> bool {
+        self.trusted_ca_file.is_some() || self.issuance.as_ref().is_some_and(|issuance| issuance.is_mutual)
     }
 
     /// Checks the name of a verified certificate against [`Self::allowed_cn`] and [`Self::allowed_hostname`].
@@ -101,7 +109,7 @@ impl TlsOptions {
             ("allowed-hostname", !self.allowed_hostname.is_empty()),
             ("crl-file", self.crl_file.is_some()),
         ];
-        match needs_authority.into_iter().find(|(_, given)| *given && self.trusted_ca_file.is_none()) {
+        match needs_authority.into_iter().find(|(_, given)| *given && !self.has_authorities()) {
             Some((setting, _)) => Err(TlsError(format!(
                 "{setting} requires trusted-ca-file, the authorities that sign the certificates of the other side"
             ))),

@@ -1,7 +1,6 @@
 //! Reports the problems of TLS files that open connections hide: those fail only at the next handshake or start.
 
 use std::collections::HashMap;
-use std::path::Path;
 
 use folkmoot_trust::{Presented, Trust};
 use tokio_rustls::rustls::crypto::CryptoProvider;
@@ -9,7 +8,7 @@ use tokio_rustls::rustls::pki_types::{CertificateDer, UnixTime};
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
 use crate::error::TlsError;
-use crate::files::{Identity, SettingFile};
+use crate::files::{self, Identity};
 use crate::options::TlsOptions;
 use crate::revocation::Revocations;
 
@@ -23,13 +22,9 @@ pub struct Expiry {
 }
 
 impl Expiry {
-    /// Returns the authority of a CA file that expires first; `None` if the file has none.
-    ///
-    /// # Errors
-    /// The file cannot be read.
-    pub fn of_authorities(path: &Path) -> Result<Option<Self>, TlsError> {
-        let content = SettingFile::new("cacert", path).read()?;
-        Ok(Self::first(&folkmoot_trust::authorities(&content)))
+    /// Returns the authority in the content of a CA file that expires first; `None` if it has none.
+    pub fn of_authorities(content: &[u8]) -> Option<Self> {
+        Self::first(&folkmoot_trust::authorities(content))
     }
 
     /// A renewal with the same subject and key replaces its predecessor, because it verifies the same certificates.
@@ -49,7 +44,7 @@ impl Expiry {
 /// State of the files of an acceptor or a connector. The default is the state without TLS.
 #[derive(Clone, Debug, Default)]
 pub struct TlsState {
-    /// Expiry of its own certificate.
+    /// Expiry of its own certificate; `None` if it renews that by itself.
     pub certificate: Option<Expiry>,
     /// First expiry among the trusted authorities, and those that its certificate file includes.
     pub authority: Option<Expiry>,
@@ -90,10 +85,7 @@ impl Credentials {
             Some(identity) => identity.chain()?,
             None => Vec::new(),
         };
-        let authorities = match &options.trusted_ca_file {
-            Some(path) => folkmoot_trust::authorities(&SettingFile::new("trusted-ca-file", path).read()?),
-            None => Vec::new(),
-        };
+        let authorities = files::authorities(options)?;
 
         let expiries = TlsState {
             certificate: Expiry::first(chain.first()),

@@ -20,5 +20,8 @@ pub use chain::{CertificateId, Presented, Trust};
 pub use ecdsa::ECDSA_P521_SHA512;
 pub use error::{KeyError, explain};
 pub use names::{common_name, covers, hosts};
-pub use pem::{authorities, certificates, identity, private_key, public_key};
+pub use pem::{
+    INLINE_PREFIX, authorities, authorities_as_pem, certificates, identity, inline_authorities, private_key,
+    public_key,
+};
 pub use verifier::Verifier;

@@ -14,6 +14,8 @@ use x509_parser::public_key::{PublicKey, RSAPublicKey};
 use crate::KeyError;
 use crate::chain::parse;
 
+/// Begins a CA file that is encoded in base64, and given in place of its path.
+pub const INLINE_PREFIX: &str = "base64:";
 /// Accepted sizes of a public RSA key.
 const RSA_BITS: std::ops::RangeInclusive<usize> = 2048..=8192;
 
@@ -49,9 +51,29 @@ pub fn certificates(text: &[u8]) -> Vec<CertificateDer<'static>> {
     blocks(text, |label| label == b"CERTIFICATE").into_iter().map(Into::into).collect()
 }
 
-/// Like [`certificates`], for a CA file. There, etcd also accepts labels such as `X509 CERTIFICATE`.
+/// Like [`certificates`], for a CA file or the result of [`inline_authorities`]. In a CA file, etcd also accepts labels
+/// such as `X509 CERTIFICATE`.
 pub fn authorities(text: &[u8]) -> Vec<CertificateDer<'static>> {
-    blocks(text, |label| label.ends_with(b"CERTIFICATE")).into_iter().map(Into::into).collect()
+    let encoded = text.strip_prefix(INLINE_PREFIX.as_bytes());
+    let decoded = encoded.and_then(|encoded| BASE64_STANDARD.decode(encoded.trim_ascii()).ok());
+    let blocks = blocks(decoded.as_deref().unwrap_or(text), |label| label.ends_with(b"CERTIFICATE"));
+    blocks.into_iter().map(Into::into).collect()
+}
+
+/// Returns the certificates of a CA file as PEM. Leaves out all else, such as a key.
+pub fn authorities_as_pem(text: &[u8]) -> String {
+    /// These take one line of 64 characters.
+    const LINE_BYTES: usize = 48;
+    let block = |der: CertificateDer<'_>| {
+        let lines = Vec::from_iter(der.chunks(LINE_BYTES).map(|line| BASE64_STANDARD.encode(line)));
+        format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", lines.join("\n"))
+    };
+    authorities(text).into_iter().map(block).collect()
+}
+
+/// Returns [`authorities_as_pem`] as one word, for a variable.
+pub fn inline_authorities(text: &[u8]) -> String {
+    format!("{INLINE_PREFIX}{}", BASE64_STANDARD.encode(authorities_as_pem(text)))
 }
 
 /// Combines a chain with the first private key in `text`. The key may be PKCS#8, PKCS#1 or SEC 1, under any label that

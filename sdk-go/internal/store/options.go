@@ -6,6 +6,7 @@ import (
 	"context"
 	"crypto/tls"
 	"crypto/x509"
+	"encoding/base64"
 	"errors"
 	"io"
 	"log/slog"
@@ -270,6 +271,13 @@ func loadIdentity(certificate, key string) ([]tls.Certificate, error) {
 }
 
 func readPEM(noun, source string) ([]byte, error) {
+	if encoded, ok := strings.CutPrefix(source, "base64:"); ok {
+		text, err := base64.StdEncoding.DecodeString(strings.TrimSpace(encoded))
+		if err != nil {
+			return nil, Invalid("cannot decode the %s, copy the whole value again: %v", noun, err)
+		}
+		return text, nil
+	}
 	if strings.Contains(source, "-----BEGIN") {
 		return []byte(strings.ReplaceAll(source, "\ufeff", "")), nil
 	}

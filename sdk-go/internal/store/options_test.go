@@ -1,6 +1,10 @@
 package store
 
 import (
+	"crypto/x509"
+	"encoding/base64"
+	"encoding/pem"
+	"net/http/httptest"
 	"context"
 	"errors"
 	"fmt"
@@ -24,6 +28,7 @@ func TestC11_C12_InvalidVariablesAreRefusedWithoutRepeatingASecret(t *testing.T)
 		"ENDPOINTS=", "ENDPOINTS=root:hunter2", "ENDPOINTS=root:hunter2,x@a:1", "ENDPOINTS=a:1?password=hunter2",
 		"ENDPOINTS=ftp://a:1", "ENDPOINTS=a:65536", "ENDPOINTS=unix://", "ENDPOINTS=dns+srv://a:1",
 		"USER=root", "PASSWORD=hunter2", "KEY=hunter2", "CACERT=hunter2", "CACERT=-----BEGIN hunter2",
+		"CACERT=base64:hunter2",
 		"INSECURE_TRANSPORT=false", "INSECURE_TRANSPORT=no", "BIND_LEASES=some", "MAX_VIEW_BYTES=1",
 		"KEEP_EXPIRED_SECONDS=301", "PASSWORD_COMMAND=hunter2", "PASSIVE=yes",
 		"DRAIN_SECONDS=-1", "DRAIN_SECONDS=5s", "DRAIN_SECONDS=5000", "DRAIN_SECONDS=NaN", "DRAIN_SECONDS=1e1",
@@ -48,6 +53,18 @@ func TestAPipeIsRefusedAsAPasswordOrCertificate(t *testing.T) {
 	options.SetTLSFiles(pipe, pipe, pipe)
 	mentions(t, errorOf(options.Password(t.Context())), "pass a regular file")
 	mentions(t, errorOf(options.TLS()), "pass a regular file")
+}
+
+func TestTheCAThatServiceAddPrintsIsTrusted(t *testing.T) {
+	server := httptest.NewTLSServer(nil)
+	defer server.Close()
+	text := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: server.Certificate().Raw})
+
+	var options Options
+	options.SetTLSFiles("base64:"+base64.StdEncoding.EncodeToString(text), "", "")
+	config, err := options.TLS()
+	equal(t, err, nil)
+	equal(t, errorOf(server.Certificate().Verify(x509.VerifyOptions{Roots: config.RootCAs})), nil)
 }
 
 func TestAMissingLoginNamesTheRemedy(t *testing.T) {

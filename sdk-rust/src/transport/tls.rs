@@ -21,9 +21,9 @@ impl std::fmt::Debug for Pem {
 
 #[cfg_attr(not(feature = "tls"), allow(dead_code))]
 impl Pem {
-    /// Takes a path, or PEM text that was passed in its place.
+    /// Takes a path, or PEM text that was passed in its place, which may be encoded as one word.
     fn at(path: &Path) -> Self {
-        match path.to_str().filter(|text| text.contains("-----BEGIN ")) {
+        match path.to_str().filter(|text| text.contains("-----BEGIN ") || text.starts_with("base64:")) {
             Some(text) => Self::Bytes(text.into()),
             None => Self::File(path.to_owned()),
         }
@@ -79,7 +79,8 @@ pub(super) enum Trust {
 /// The certificate and key files are read when the client is created, and creation fails if one is missing or invalid.
 /// They are re-read for each new connection, which picks up rotated certificates. If they become unusable, for example
 /// because a certificate does not match its key, the client logs a warning and keeps the last valid set. Changes to the
-/// system trust store are not detected. PEM text is accepted in place of any path.
+/// system trust store are not detected. PEM text is accepted in place of any path, and the authorities may
+/// also be `base64:` followed by that text in base64, as `folkmoot service add` prints them.
 #[derive(Clone, Debug, Default)]
 #[cfg_attr(not(feature = "tls"), allow(dead_code))]
 pub struct Tls {
@@ -124,6 +125,15 @@ impl Tls {
     pub fn identity_pem(mut self, certificate: impl Into<Vec<u8>>, key: impl Into<Vec<u8>>) -> Self {
         self.identity = Some((Pem::Bytes(certificate.into()), Pem::Bytes(key.into())));
         self
+    }
+
+    /// Reads the trusted authorities; `None` unless they were given.
+    #[doc(hidden)]
+    pub fn read_authorities(&self) -> Result<Option<Vec<u8>>> {
+        match &self.trust {
+            Trust::Authorities(pem) => pem.read().map(Some),
+            Trust::System | Trust::AnyCertificate => Ok(None),
+        }
     }
 
     /// Sets the name to expect in the certificates of members, instead of the host of the endpoint.
