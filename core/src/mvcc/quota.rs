@@ -5,10 +5,12 @@
 //! its size and the sizes that pending puts would give it. A quota limits the sum of the ceilings. Applying a reserved
 //! put raises no ceiling, so the quota holds in whatever order the pending commands are applied.
 //!
-//! A quota also covers its prefix in the index of recipes, because `role permit` grants the two together.
+//! A quota also covers its prefix in the index of recipes, because `role permit` grants the two together. The quota of a
+//! role covers several prefixes, and limits only the users that have this role.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -23,14 +25,23 @@ use crate::types::KeyRange;
 /// The index of recipes. The SDKs put it between a client's key prefix and a recipe's name.
 const RECIPE_INDEX: &str = ".folkmoot/recipes/";
 
-/// A limit on the number or on the total size of the live keys below a prefix.
+/// Begins the name of each role that `service add` creates. Such a role has a quota.
+pub const SERVICE_ROLE_PREFIX: &str = "service/";
+
+/// A write with a lease may exceed the quota of a role by this part. A service whose data fills its quota can then still
+/// register, lock, and take messages from its queues.
+const LEASED_MARGIN_DIVISOR: u64 = 8;
+
+/// A limit on the number or on the total size of the live keys below a prefix, or below those of a role.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Quota {
-    /// The prefix.
-    pub prefix: String,
+    /// The prefix, or the name of the role.
+    pub subject: String,
     /// The limit, in [`Self::unit`].
     pub max: u64,
     counts_keys: bool,
+    /// The prefixes of a role, of which none begins with another.
+    role_prefixes: Option<Vec<Bytes>>,
 }
 
 impl Quota {
@@ -42,7 +53,7 @@ impl Quota {
         let mut quotas: Vec<Self> = Vec::new();
         for item in text.split(',').map(str::trim).filter(|item| !item.is_empty()) {
             let quota = Self::parse(item).map_err(|reason| format!("{reason}: quota={item:?}"))?;
-            if quotas.iter().any(|known| known.prefix == quota.prefix && known.unit() == quota.unit()) {
+            if quotas.iter().any(|known| known.subject == quota.subject && known.unit() == quota.unit()) {
                 return Err(format!(
                     "prefix has two quotas on its {}, remove one: quota={item:?}",
                     quota.unit()
@@ -66,7 +77,19 @@ impl Quota {
             return Err(FORM);
         }
         let max = max.parse().map_err(|_| "expected a whole number without a unit, such as 1048576")?;
-        Ok(Self { prefix: prefix.into(), max, counts_keys: unit == "keys" })
+        Ok(Self { subject: prefix.into(), max, counts_keys: unit == "keys", role_prefixes: None })
+    }
+
+    /// Returns a quota with the same limit, for a role that may write below `prefixes`.
+    pub fn for_role(&self, role: &str, mut prefixes: Vec<Bytes>) -> Self {
+        prefixes.sort();
+        prefixes.dedup_by(|later, earlier| later.starts_with(earlier));
+        Self { subject: role.into(), role_prefixes: Some(prefixes), ..*self }
+    }
+
+    /// Returns whether [`Self::subject`] is a role.
+    pub fn is_of_role(&self) -> bool {
+        self.role_prefixes.is_some()
     }
 
     /// Returns `keys` or `bytes`.
@@ -75,11 +98,26 @@ impl Quota {
     }
 
     /// Returns the prefixes of the keys that count towards this quota. No key matches two of them.
-    fn covered_prefixes(&self) -> BTreeSet<String> {
+    fn covered_prefixes(&self) -> BTreeSet<Bytes> {
+        if let Some(prefixes) = &self.role_prefixes {
+            return prefixes.iter().cloned().collect();
+        }
+
         // The member doesn't know the tenant's key prefix, which can end anywhere.
-        let splits = self.prefix.char_indices().map(|(at, _)| self.prefix.split_at(at));
+        let own = &self.subject;
+        let splits = own.char_indices().map(|(at, _)| own.split_at(at));
         let in_index = splits.map(|(key_prefix, name)| format!("{key_prefix}{RECIPE_INDEX}{name}"));
-        in_index.filter(|prefix| !prefix.starts_with(&self.prefix)).chain([self.prefix.clone()]).collect()
+        in_index.filter(|prefix| !prefix.starts_with(own)).chain([own.clone()]).map(Bytes::from).collect()
+    }
+
+    /// Returns the usage of the live keys.
+    fn count(&self, tree: &Tree) -> u64 {
+        let below = |prefix: Bytes| {
+            let from = KeyRange::From(prefix);
+            let keys = tree.range(&from).take_while(|live| live.key().starts_with(from.start()));
+            keys.map(|live| self.cost(size_of_key(live))).sum::<u64>()
+        };
+        self.covered_prefixes().into_iter().map(below).sum()
     }
 
     fn cost(&self, size: u64) -> u64 {
@@ -89,7 +127,7 @@ impl Quota {
 
 impl fmt::Display for Quota {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}:{}={}", self.prefix, self.unit(), self.max)
+        write!(f, "{}:{}={}", self.subject, self.unit(), self.max)
     }
 }
 
@@ -107,16 +145,48 @@ pub struct QuotaUsage {
 /// A pending put: its key, the size that it gives the key, and a unique number.
 type Claim = (Bytes, u64, u64);
 
+/// Identifies a quota of a store.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct QuotaId(u64);
+
+/// The origin of a write, which decides how much each quota allows.
+#[derive(Clone, Copy, Default)]
+struct Writer<'a> {
+    roles: &'a [Arc<str>],
+    has_lease: bool,
+}
+
+impl Writer<'_> {
+    fn limit(self, quota: &Quota) -> u64 {
+        if !quota.is_of_role() {
+            return quota.max;
+        }
+        if !self.roles.iter().any(|role| **role == quota.subject) {
+            return u64::MAX;
+        }
+        let margin = if self.has_lease { quota.max / LEASED_MARGIN_DIVISOR } else { 0 };
+        quota.max.saturating_add(margin)
+    }
+}
+
 /// The quotas of a store. Lock it after the store's state.
 #[derive(Default)]
 pub(super) struct Quotas {
-    /// Ordered by prefix.
-    usages: Vec<QuotaUsage>,
-    /// For each covered prefix, the indexes of its quotas in `usages`.
-    by_prefix: BTreeMap<Vec<u8>, Vec<usize>>,
-    prefix_lengths: BTreeSet<usize>,
+    usages: BTreeMap<QuotaId, QuotaUsage>,
+    /// The quotas of each covered prefix.
+    by_prefix: BTreeMap<Bytes, Vec<QuotaId>>,
     claims: BTreeSet<Claim>,
     claim_count: u64,
+    quota_count: u64,
+}
+
+/// Returns whether a put of either branch has a lease.
+fn has_lease(request: &TxnRequest) -> bool {
+    request.success.iter().chain(&request.failure).any(|op| match op {
+        RequestOp::Txn(inner) => has_lease(inner),
+        RequestOp::Put(put) => put.lease != 0,
+        _ => false,
+    })
 }
 
 fn size_of_key(live: &Live) -> u64 {
@@ -124,10 +194,25 @@ fn size_of_key(live: &Live) -> u64 {
 }
 
 impl Quotas {
-    /// Returns the indexes of the quotas that apply to `key`.
-    fn covering(&self, key: &[u8]) -> Vec<usize> {
-        let prefixes = self.prefix_lengths.range(..=key.len()).map(|length| &key[..*length]);
-        prefixes.filter_map(|prefix| self.by_prefix.get(prefix)).flatten().copied().collect()
+    /// Returns the quotas that count `key`.
+    fn covering(&self, key: &[u8]) -> Vec<QuotaId> {
+        let mut found = Vec::new();
+        let mut rest = key;
+        // Each further prefix of the key sorts before this candidate, and so is a prefix of the candidate too.
+        while let Some((candidate, ids)) =
+            self.by_prefix.range::<[u8], _>((Bound::Unbounded, Bound::Included(rest))).next_back()
+        {
+            let mut shared = candidate.iter().zip(rest).take_while(|(one, other)| one == other).count();
+            if shared == candidate.len() {
+                found.extend(ids);
+                shared = shared.saturating_sub(1);
+            }
+            if shared == 0 {
+                break;
+            }
+            rest = &rest[..shared];
+        }
+        found
     }
 
     /// Returns the largest size that a pending put gives `key`, or 0.
@@ -138,14 +223,21 @@ impl Quotas {
 
     /// Updates the counters for a key, given its size and its claimed size before and after a change. Returns a quota
     /// that is exceeded and that the change has taken more of.
-    fn update(&mut self, covering: &[usize], sizes: [u64; 2], claimed: [u64; 2]) -> Option<Arc<Quota>> {
+    fn update(
+        &mut self,
+        covering: &[QuotaId],
+        sizes: [u64; 2],
+        claimed: [u64; 2],
+        writer: Writer<'_>,
+    ) -> Option<Arc<Quota>> {
         let mut exceeded = None;
-        for &at in covering {
-            let QuotaUsage { quota, used, reserved } = &mut self.usages[at];
+        for id in covering {
+            let QuotaUsage { quota, used, reserved } =
+                self.usages.get_mut(id).expect("is removed with its prefixes");
             let excess = |when: usize| quota.cost(claimed[when]).saturating_sub(quota.cost(sizes[when]));
             *used = *used + quota.cost(sizes[1]) - quota.cost(sizes[0]);
             *reserved = *reserved + excess(1) - excess(0);
-            if excess(1) > excess(0) && *used + *reserved > quota.max {
+            if excess(1) > excess(0) && *used + *reserved > writer.limit(quota) {
                 exceeded = Some(Arc::clone(quota));
             }
         }
@@ -162,12 +254,19 @@ impl Quotas {
         if !covering.is_empty() {
             let sizes =
                 [before, after].map(|value| value.map_or(0, |bytes| key.len() as u64 + u64::from(bytes)));
-            self.update(&covering, sizes, [self.claimed(&Bytes::copy_from_slice(key)); 2]);
+            let claimed = [self.claimed(&Bytes::copy_from_slice(key)); 2];
+            self.update(&covering, sizes, claimed, Writer::default());
         }
     }
 
     /// Adds or removes a claim. Returns a quota that an added claim exceeds.
-    fn set_claim(&mut self, tree: &Tree, claim: &Claim, is_pending: bool) -> Option<Arc<Quota>> {
+    fn set_claim(
+        &mut self,
+        tree: &Tree,
+        claim: &Claim,
+        is_pending: bool,
+        writer: Writer<'_>,
+    ) -> Option<Arc<Quota>> {
         let key = &claim.0;
         let before = self.claimed(key);
         if is_pending {
@@ -179,6 +278,7 @@ impl Quotas {
             &self.covering(key),
             [tree.get(key).map_or(0, size_of_key); 2],
             [before, self.claimed(key)],
+            writer,
         )
     }
 
@@ -187,16 +287,17 @@ impl Quotas {
         &mut self,
         tree: &Tree,
         request: &TxnRequest,
+        writer: Writer<'_>,
         claims: &mut Vec<Claim>,
     ) -> Result<(), Arc<Quota>> {
         for op in request.success.iter().chain(&request.failure) {
             match op {
-                RequestOp::Txn(inner) => self.claim(tree, inner, claims)?,
+                RequestOp::Txn(inner) => self.claim(tree, inner, writer, claims)?,
                 // A put with `ignore_value` neither creates nor grows a key.
                 RequestOp::Put(put) if !put.ignore_value && !self.covering(&put.key).is_empty() => {
                     self.claim_count += 1;
                     let claim = (put.key.clone(), (put.key.len() + put.value.len()) as u64, self.claim_count);
-                    let exceeded = self.set_claim(tree, &claim, true);
+                    let exceeded = self.set_claim(tree, &claim, true, writer);
                     claims.push(claim);
                     exceeded.map_or(Ok(()), Err)?;
                 }
@@ -208,24 +309,51 @@ impl Quotas {
 
     fn release(&mut self, tree: &Tree, claims: &[Claim]) {
         for claim in claims {
-            self.set_claim(tree, claim, false);
+            self.set_claim(tree, claim, false, Writer::default());
+        }
+    }
+
+    /// Counts all claims again, after a change of the quotas or of the index.
+    fn recount_claims(&mut self, tree: &Tree) {
+        for claim in std::mem::take(&mut self.claims) {
+            self.set_claim(tree, &claim, true, Writer::default());
+        }
+    }
+
+    fn add(&mut self, tree: &Tree, quota: Quota) -> QuotaId {
+        let claims = Vec::from_iter(self.claims.iter().cloned());
+        self.release(tree, &claims);
+
+        self.quota_count += 1;
+        let id = QuotaId(self.quota_count);
+        for prefix in quota.covered_prefixes() {
+            self.by_prefix.entry(prefix).or_default().push(id);
+        }
+        self.usages.insert(id, QuotaUsage { used: quota.count(tree), reserved: 0, quota: Arc::new(quota) });
+
+        self.claims.extend(claims);
+        self.recount_claims(tree);
+        id
+    }
+
+    fn remove(&mut self, id: QuotaId) {
+        let Some(usage) = self.usages.remove(&id) else { return };
+        for prefix in usage.quota.covered_prefixes() {
+            let ids = self.by_prefix.entry(prefix.clone()).or_default();
+            ids.retain(|other| *other != id);
+            if ids.is_empty() {
+                self.by_prefix.remove(&prefix);
+            }
         }
     }
 
     /// Takes the quotas and claims out of `self`, and counts them against a new index.
     pub fn recounted(&mut self, tree: &Tree) -> Mutex<Self> {
-        for QuotaUsage { quota, used, reserved } in &mut self.usages {
-            *used = 0;
+        for QuotaUsage { quota, used, reserved } in self.usages.values_mut() {
+            *used = quota.count(tree);
             *reserved = 0;
-            for prefix in quota.covered_prefixes() {
-                let from = KeyRange::From(prefix.into());
-                let keys = tree.range(&from).take_while(|live| live.key().starts_with(from.start()));
-                *used += keys.map(|live| quota.cost(size_of_key(live))).sum::<u64>();
-            }
         }
-        for claim in std::mem::take(&mut self.claims) {
-            self.set_claim(tree, &claim, true);
-        }
+        self.recount_claims(tree);
         Mutex::new(std::mem::take(self))
     }
 }
@@ -246,39 +374,33 @@ impl Drop for Reservation {
 }
 
 impl Reader {
-    /// Sets the quotas of the store. Scans the index below their prefixes, and blocks the store meanwhile.
-    pub fn set_quotas(&self, list: &[Quota]) {
-        let state = &mut *self.shared.state.write();
-        let quotas = state.quotas.get_mut();
-        let unused = |quota: &Quota| QuotaUsage { quota: Arc::new(quota.clone()), used: 0, reserved: 0 };
-        quotas.usages = list.iter().map(unused).collect();
-        quotas.usages.sort_by(|a, b| a.quota.prefix.cmp(&b.quota.prefix));
-
-        quotas.by_prefix.clear();
-        for (at, usage) in quotas.usages.iter().enumerate() {
-            for prefix in usage.quota.covered_prefixes() {
-                quotas.by_prefix.entry(prefix.into()).or_default().push(at);
-            }
-        }
-        quotas.prefix_lengths = quotas.by_prefix.keys().map(Vec::len).collect();
-        state.quotas = quotas.recounted(&state.tree);
+    /// Adds a quota to the store. Scans the index below its prefixes, and blocks writes meanwhile.
+    pub fn add_quota(&self, quota: Quota) -> QuotaId {
+        let state = self.shared.state.read();
+        state.quotas.lock().add(&state.tree, quota)
     }
 
-    /// Returns the counters of all quotas.
+    /// Removes a quota.
+    pub fn remove_quota(&self, id: QuotaId) {
+        self.shared.state.read().quotas.lock().remove(id);
+    }
+
+    /// Returns the counters of all quotas, oldest first.
     pub fn quota_usages(&self) -> Vec<QuotaUsage> {
-        self.shared.state.read().quotas.lock().usages.clone()
+        self.shared.state.read().quotas.lock().usages.values().cloned().collect()
     }
 
-    /// Reserves room for all puts of a validated transaction. Its conditions are ignored, because their outcome may
-    /// change before it is applied.
+    /// Reserves room for all puts of a validated transaction by a user with these roles. Its conditions are ignored,
+    /// because their outcome may change before it is applied.
     ///
     /// # Errors
     /// The quota that the puts would exceed. Nothing is reserved then.
-    pub fn reserve(&self, request: &TxnRequest) -> Result<Reservation, Arc<Quota>> {
+    pub fn reserve(&self, request: &TxnRequest, roles: &[Arc<str>]) -> Result<Reservation, Arc<Quota>> {
+        let writer = Writer { roles, has_lease: has_lease(request) };
         let state = self.shared.state.read();
         let mut quotas = state.quotas.lock();
         let mut claims = Vec::new();
-        if let Err(quota) = quotas.claim(&state.tree, request, &mut claims) {
+        if let Err(quota) = quotas.claim(&state.tree, request, writer, &mut claims) {
             quotas.release(&state.tree, &claims);
             return Err(quota);
         }

@@ -26,7 +26,7 @@ fn recount(fixture: &StoreFixture, quotas: &[Quota], mut pending: Vec<&TxnReques
         }
     }
     let usage = |quota: &Quota| {
-        let below = values.iter().filter(|(key, _)| key.starts_with(quota.prefix.as_bytes()));
+        let below = values.iter().filter(|(key, _)| key.starts_with(quota.subject.as_bytes()));
         below.map(|(key, bytes)| if quota.unit() == "keys" { 1 } else { (key.len() + bytes) as u64 }).sum()
     };
     quotas.iter().map(usage).collect()
@@ -43,7 +43,7 @@ proptest! {
         let mut fixture = StoreFixture::new(0);
         fixture.put("ab", "above its quota");
         let reader = fixture.store.reader();
-        reader.set_quotas(&quotas);
+        let mut ids = Vec::from_iter(quotas.iter().map(|quota| reader.add_quota(quota.clone())));
         let mut pending: Vec<(TxnRequest, Reservation)> = Vec::new();
         for (action, pick, request) in steps {
             let requests = || pending.iter().map(|(request, _)| request);
@@ -67,13 +67,20 @@ proptest! {
                 }
                 2 => drop(fixture.delete("a", "c")),
                 3 => drop(pending.pop()),
+                // New quotas count the keys and the pending puts that came before them.
+                7 => {
+                    for (id, quota) in ids.iter_mut().zip(&quotas) {
+                        reader.remove_quota(*id);
+                        *id = reader.add_quota(quota.clone());
+                    }
+                }
                 4..=6 if !pending.is_empty() => {
                     let (request, _reservation) = pending.remove(pick % pending.len());
                     let _ = fixture.txn(request);
                     assert!(fits(recount(&fixture, &quotas, vec![])));
                 }
                 _ => {
-                    let reserved = reader.reserve(&request).ok();
+                    let reserved = reader.reserve(&request, &[]).ok();
                     let after = recount(&fixture, &quotas, requests().chain([&request]).collect());
                     assert_eq!(reserved.is_some(), fits(after));
                     pending.extend(reserved.map(|reservation| (request, reservation)));
@@ -90,7 +97,7 @@ proptest! {
         let quotas = Quota::parse_list(&format!("{prefix}:keys=100")).unwrap();
         let mut fixture = StoreFixture::new(0);
         let reader = fixture.store.reader();
-        reader.set_quotas(&quotas);
+        reader.add_quota(quotas[0].clone());
 
         for key in &keys {
             fixture.put(key, "");
@@ -101,9 +108,50 @@ proptest! {
         };
         let expected = keys.iter().filter(counts).count() as u64;
         assert_eq!(reader.quota_usages()[0].used, expected);
-        reader.set_quotas(&quotas);
-        assert_eq!(reader.quota_usages()[0].used, expected, "after a recount");
+        reader.add_quota(quotas[0].clone());
+        assert_eq!(reader.quota_usages()[1].used, expected, "after a recount");
     }
+
+    #[test]
+    fn each_role_counts_a_key_once_however_the_prefixes_overlap(
+        roles in prop::collection::vec(prop::collection::vec("[ab]{1,3}", 0..4), 1..5),
+        keys in prop::collection::btree_set("[abc]{1,4}", 1..40),
+    ) {
+        let limit = &Quota::parse_list("*:keys=100").unwrap()[0];
+        let mut fixture = StoreFixture::new(0);
+        let reader = fixture.store.reader();
+        for prefixes in &roles {
+            reader.add_quota(limit.for_role("role", prefixes.iter().cloned().map(Into::into).collect()));
+        }
+
+        for key in &keys {
+            fixture.put(key, "");
+        }
+
+        for (prefixes, usage) in roles.iter().zip(reader.quota_usages()) {
+            let expected = keys.iter().filter(|key| prefixes.iter().any(|prefix| key.starts_with(prefix))).count();
+            assert_eq!(usage.used, expected as u64);
+        }
+    }
+}
+
+#[test]
+fn the_quota_of_a_role_limits_only_its_users_and_has_a_margin_for_leases() {
+    let mut fixture = StoreFixture::new(0);
+    let reader = fixture.store.reader();
+    reader.add_quota(Quota::parse_list("*:keys=8").unwrap()[0].for_role("shop", vec!["a".into()]));
+    for number in 0..8 {
+        fixture.put(&format!("a{number}"), "");
+    }
+    let reserve = |role: &str, key: &'static str, lease| {
+        let put = RequestOp::Put(PutRequest { key: key.into(), lease, ..PutRequest::default() });
+        reader.reserve(&TxnRequest { success: vec![put], ..TxnRequest::default() }, &[role.into()])
+    };
+
+    assert!(reserve("shop", "ax", 0).is_err());
+    assert!(reserve("other", "ax", 0).is_ok());
+    let leased = reserve("shop", "ax", 7);
+    assert!(leased.is_ok() && reserve("shop", "ay", 7).is_err());
 }
 
 #[test]
