@@ -16,5 +16,5 @@ pub mod text;
 mod tracking;
 
 pub use advice::{Advice, Check, FirstStep, Remedy, Verdict};
-pub use checks::Cluster;
+pub use checks::{CLUSTER_FILE, Cluster, LISTED_VOTERS};
 pub use member::{FENCE, MemberReport, Stray, UNUSABLE_SETTING};

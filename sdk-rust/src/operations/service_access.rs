@@ -6,8 +6,10 @@
 
 use std::time::Duration;
 
+use folkmoot_proto::authpb::Permission;
+use folkmoot_proto::authpb::permission::Type;
+use folkmoot_proto::etcdserverpb::AuthRoleGrantPermissionRequest;
 use folkmoot_proto::folkmootpb::ApiToken;
-use rand::distr::{Alphanumeric, SampleString as _};
 
 use super::permissions::{self, RecipePermission};
 use crate::client::Client;
@@ -18,7 +20,19 @@ use crate::transport::TOKEN_LOGIN;
 const NAME_BYTES_MAX: usize = 63;
 /// A token's name has at most 64 bytes, including the number that makes it unique.
 const TOKEN_STEM_BYTES_MAX: usize = 56;
-const PASSWORD_CHARS: usize = 40;
+/// A user who may read this key gets the names of services, jobs and queues in a member's metrics.
+const METRICS_KEY: &str = ".folkmoot/metrics";
+
+/// What a service's role is for.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Purpose {
+    /// It registers itself, discovers others, and has a configuration and keys of its own.
+    Application,
+    /// It registers and discovers all services and nodes of a registry namespace.
+    Agent,
+    /// It scrapes the members' metrics.
+    Scraper,
+}
 
 /// A service in the environment of a client.
 pub struct ServiceAccess<'a> {
@@ -122,7 +136,7 @@ impl<'a> ServiceAccess<'a> {
     }
 
     /// Creates the role unless it exists, and grants what the service needs to work in a registry namespace.
-    pub async fn permit(&self, namespace: &str) -> Result<()> {
+    pub async fn permit(&self, purpose: Purpose, namespace: &str) -> Result<()> {
         Layout::of(namespace).check()?;
         RecipePermission::Register.check(namespace).map_err(Error::invalid)?;
 
@@ -132,13 +146,26 @@ impl<'a> ServiceAccess<'a> {
         }
 
         let service = self.service;
-        let wanted = [
-            (RecipePermission::Register, format!("{namespace}/{service}")),
-            (RecipePermission::Discover, namespace.to_owned()),
-            (RecipePermission::ConfigReport, service.to_owned()),
-            // This covers all names below, and the other recipes and plain keys need no more than a lock.
-            (RecipePermission::Lock, format!("apps/{service}")),
-        ];
+        let wanted = match purpose {
+            Purpose::Application => vec![
+                (RecipePermission::Register, format!("{namespace}/{service}")),
+                (RecipePermission::Discover, namespace.to_owned()),
+                (RecipePermission::ConfigReport, service.to_owned()),
+                // This covers all names below, and the other recipes and plain keys need no more than a lock.
+                (RecipePermission::Lock, format!("apps/{service}")),
+            ],
+            Purpose::Agent => vec![
+                (RecipePermission::Register, namespace.to_owned()),
+                (RecipePermission::Register, format!("{namespace}.nodes")),
+            ],
+            Purpose::Scraper => {
+                // The metrics are about the whole cluster, so this key is in no environment.
+                let key = METRICS_KEY.into();
+                let perm = Some(Permission { perm_type: Type::Read.into(), key, ..Permission::default() });
+                let request = AuthRoleGrantPermissionRequest { name: role, perm };
+                return self.client.messages().role_grant_permission(request).await.map(drop);
+            }
+        };
         permissions::permit(self.client, &role, &wanted, "").await.map(drop)
     }
 
@@ -159,7 +186,7 @@ impl<'a> ServiceAccess<'a> {
         };
 
         let auth = self.client.auth();
-        let password = Alphanumeric.sample_string(&mut rand::rng(), PASSWORD_CHARS);
+        let password = format!("{:032x}", crate::unique::number());
         match roles_of_user {
             Some(_) => auth.user_change_password(&role, &password).await?,
             None => auth.user_add(&role, Some(&password)).await?,

@@ -10,7 +10,7 @@ use folkmoot_storage::DiskSpace;
 use folkmoot_tls::{Expiry, TlsState};
 
 use super::shared_settings::shared_settings;
-use crate::config::{ClusterState, Settings};
+use crate::config::{ClusterState, InitialCluster};
 use crate::member::{LeaseLimit, NodeHandle};
 use crate::upkeep::{fullest_disk, state_memory_percent};
 
@@ -57,15 +57,22 @@ pub fn diagnostics(node: &NodeHandle) -> Diagnostics {
         lowered_quota_bytes: lowered_quota_bytes(node),
         settings: shared_settings(node),
         problems: node.peers().statuses().problems(node.status().leader()),
-        bootstraps_alone: bootstraps_alone(node.settings()),
+        bootstraps_alone: bootstraps_alone(node),
     }
 }
 
 /// Returns whether an empty member would have neither another member nor backups to ask.
-fn bootstraps_alone(settings: &Settings) -> bool {
+fn bootstraps_alone(node: &NodeHandle) -> bool {
+    let settings = node.settings();
+    // A cluster file can change while the member runs. An observer isn't among its voters, and asks them.
+    let listed_voters = node.counters().next_start.listed_voters.lock().clone();
+    let cluster = listed_voters
+        .map_or_else(|| settings.initial_cluster().ok(), |voters| InitialCluster::parse(&voters).ok());
     settings.cluster_state != ClusterState::Existing
         && settings.config.backups.to.is_empty()
-        && settings.initial_cluster().is_ok_and(|cluster| cluster.members.len() == 1)
+        && cluster.is_some_and(
+            |cluster| matches!(&cluster.members[..], [only] if only.name == settings.config.name),
+        )
 }
 
 fn snapshot_transfer(progress: SnapshotProgress) -> SnapshotTransfer {

@@ -20,13 +20,11 @@ use tonic::{Request, Response, Status};
 
 use super::Answer;
 use super::checks::caller_of;
-use super::recipe::{
-    QueueEntry, Recipe, first_of, first_under, prefix_end, queue_key, queue_prefix, revision_of,
-};
+use super::recipe::{QueueEntry, Recipe, first_of, first_under, queue_key, queue_prefix, revision_of};
 use super::response_stream::while_permitted;
 use crate::member::NodeHandle;
 use crate::member::watch::WatchStream;
-use crate::wire::ResponseStream;
+use crate::wire::{ResponseStream, prefix_end};
 
 /// The `Election` service.
 pub struct Election {

@@ -47,7 +47,6 @@ pub use lease::{Lease, time_to_live};
 pub use lock::Lock;
 pub use logins::Logins;
 pub use maintenance::Maintenance;
-pub use recipe::prefix_end;
 pub use response_stream::in_etcds_words;
 pub use upgrade::Upgrade;
 pub use watch::{Watch, WatchCodec};

@@ -23,7 +23,7 @@ use super::checks::caller_of;
 use super::kv::Kv;
 use crate::limits::{Client, call_of_stream, despite_cancellation};
 use crate::member::NodeHandle;
-use crate::wire::{Received, without_code};
+use crate::wire::{Received, prefix_end, without_code};
 
 /// Wire number of the watch filter that drops put events.
 const FILTER_NO_PUT: i32 = 0;
@@ -222,19 +222,6 @@ pub fn first_under(prefix: &Bytes) -> pb::RangeRequest {
     }
 }
 
-/// Returns the end of the range of all keys with a prefix.
-pub fn prefix_end(prefix: &[u8]) -> Bytes {
-    let mut end = prefix.to_vec();
-    while let Some(last) = end.pop() {
-        if last < 0xff {
-            end.push(last + 1);
-            return end.into();
-        }
-    }
-    // No byte can be incremented. This range end means all keys from the start on.
-    Bytes::from_static(b"\0")
-}
-
 /// Returns the key prefix of the queue with this name.
 pub fn queue_prefix(name: &[u8]) -> Bytes {
     [name, b"/"].concat().into()
@@ -329,14 +316,6 @@ impl Drop for QueueEntry {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn the_end_of_a_prefix_is_the_next_prefix() {
-        assert_eq!(&prefix_end(b"a/")[..], b"a0");
-        assert_eq!(&prefix_end(b"a\xff")[..], b"b");
-        assert_eq!(&prefix_end(b"\xff\xff")[..], b"\0");
-        assert_eq!(&prefix_end(b"")[..], b"\0");
-    }
 
     #[test]
     fn queue_keys_contain_the_lease_in_hex() {

@@ -9,10 +9,11 @@
 
 use std::time::Duration;
 
+use folkmoot_diagnosis::{CLUSTER_FILE, LISTED_VOTERS};
 use folkmoot_proto::etcdserverpb::SharedSetting;
 use sha2::{Digest as _, Sha256};
 
-use crate::config::{AutoCompaction, Backups, Gate, Settings};
+use crate::config::{AutoCompaction, Backups, Gate, Settings, ca_fingerprint};
 use crate::member::NodeHandle;
 
 const NONE: &str = "none";
@@ -24,6 +25,7 @@ pub(super) fn shared_settings(node: &NodeHandle) -> Vec<SharedSetting> {
     let is_observer = members.iter().any(|member| member.id == node.member_id() && member.observer);
 
     let mut all = for_requests(node);
+    all.extend(for_cluster_file(node));
     if !is_observer {
         all.extend(for_leading(settings));
         all.extend(for_backups(&settings.config.backups));
@@ -34,14 +36,13 @@ pub(super) fn shared_settings(node: &NodeHandle) -> Vec<SharedSetting> {
 fn for_requests(node: &NodeHandle) -> Vec<SharedSetting> {
     let Settings { config, quota_bytes, .. } = node.settings();
     let quota = quota_bytes.map_or(NONE.into(), |bytes| bytes.to_string());
-    let prefix_quotas =
-        config.prefix_quotas.iter().map(|quota| format!("{}:{}={}", quota.prefix, quota.unit(), quota.max));
     let issuers = node.authenticator().issuers().iter().map(|issuer| issuer.fingerprint);
 
     vec![
         setting("--quota-backend-bytes", quota),
         setting("--compact-near-quota", config.compact_near_quota != Some(false)),
-        setting("--prefix-quotas", hash_of_set(prefix_quotas)),
+        setting("--prefix-quotas", hash_of_set(config.prefix_quotas.iter().map(ToString::to_string))),
+        setting("--service-quotas", hash_of_set(config.service_quotas.iter().map(ToString::to_string))),
         setting("--max-request-bytes", config.max_request_bytes),
         setting("--max-txn-ops", config.max_txn_ops),
         setting("--max-leases", config.limits.leases),
@@ -50,6 +51,15 @@ fn for_requests(node: &NodeHandle) -> Vec<SharedSetting> {
         setting("--auth-token", node.authenticator().token_kind()),
         setting("--auth-token-ttl", config.auth_token_ttl.as_secs()),
         setting("--issuers-file", hash_of_set(issuers)),
+    ]
+}
+
+fn for_cluster_file(node: &NodeHandle) -> Vec<SharedSetting> {
+    let Some(file) = &node.settings().config.cluster_file else { return Vec::new() };
+    let listed_voters = node.counters().next_start.listed_voters.lock().clone();
+    vec![
+        setting(CLUSTER_FILE, ca_fingerprint(&file.ca)),
+        setting(LISTED_VOTERS, listed_voters.as_ref().unwrap_or(&file.listing.voters)),
     ]
 }
 

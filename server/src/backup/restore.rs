@@ -19,6 +19,7 @@ use super::destination::{self, Destination, OUTAGE};
 use super::envelope::{self, Key};
 use super::loader::Loader;
 use super::{BackupError, History, Object, Provenance, Replay, Result, Target};
+use crate::config::Secret;
 
 type Visit<'a> = dyn FnMut(Family, &[u8], &[u8]) -> Result<()> + 'a;
 
@@ -44,6 +45,12 @@ impl Repository {
         let url = name.and_then(|name| url.strip_suffix(name)).unwrap_or(url);
         let destination = destination::at(&url.parse()?)?;
         Ok(Self { destination, url: url.trim_end_matches('/').into(), object: name.map(String::from), keys })
+    }
+
+    /// Adds keys after those of the files.
+    pub fn with_keys(mut self, keys: &[Secret]) -> Self {
+        self.keys.extend(keys.iter().map(|key| Key(key.expose().as_bytes().to_vec().into())));
+        self
     }
 
     /// Returns the URL of a path within the destination.

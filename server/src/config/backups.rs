@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
 
-use super::ConfigError;
 use super::validate::refuse;
+use super::{ConfigError, Secret};
 
 /// Settings of scheduled backups.
 #[derive(Clone, Debug)]
@@ -21,6 +21,8 @@ pub struct Backups {
     pub keep: Retention,
     /// `--backup-key-file`.
     pub key_file: Option<PathBuf>,
+    /// The keys of `--cluster-file`, newest first. The first key encrypts, unless there is a `key_file`.
+    pub keys: Vec<Secret>,
     /// `--restore-if-empty`: whether a cluster of empty members restores the newest history.
     pub restore_if_empty: bool,
     /// `--abandon-history`: an empty cluster may start beside the backups that this value names; empty for none.
@@ -35,6 +37,7 @@ impl Default for Backups {
             changes_interval: Duration::from_secs(10),
             keep: "24h,7d,4w".parse().expect("is valid"),
             key_file: None,
+            keys: Vec::new(),
             restore_if_empty: false,
             abandoned_history: String::new(),
         }

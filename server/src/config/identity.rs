@@ -27,6 +27,18 @@ pub struct NewCluster {
     pub members: Vec<Member>,
 }
 
+/// Returns the members of a new cluster, ordered by id.
+pub fn initial_members(cluster: &InitialCluster, token: &str) -> Vec<Member> {
+    let mut members = Vec::from_iter(cluster.members.iter().map(|member| Member {
+        id: member_id(sha1, &member.peer_urls, token),
+        name: member.name.clone(),
+        peer_urls: member.peer_urls.clone(),
+        ..Member::default()
+    }));
+    members.sort_by_key(|member| member.id);
+    members
+}
+
 /// Derives the ids of a new cluster for the member named `own_name`.
 ///
 /// # Errors
@@ -36,17 +48,7 @@ pub fn of_new_cluster(
     own_name: &str,
     token: &str,
 ) -> Result<NewCluster, ConfigError> {
-    let mut members: Vec<_> = cluster
-        .members
-        .iter()
-        .map(|member| Member {
-            id: member_id(sha1, &member.peer_urls, token),
-            name: member.name.clone(),
-            peer_urls: member.peer_urls.clone(),
-            ..Member::default()
-        })
-        .collect();
-    members.sort_by_key(|member| member.id);
+    let members = initial_members(cluster, token);
 
     let ids: Vec<_> = members.iter().map(|member| member.id).collect();
     // An id follows from the peer URLs and the token, so members with equal URLs collide.

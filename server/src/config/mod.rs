@@ -6,6 +6,7 @@
 
 mod backups;
 mod client_limits;
+mod cluster_file;
 pub mod console;
 mod discovery;
 mod duration;
@@ -30,9 +31,10 @@ use folkmoot_tls::{TlsOptions, TlsProtocol};
 pub(crate) use backups::Period;
 pub use backups::{BackupUrl, Backups, Retention};
 pub use client_limits::ClientLimits;
+pub use cluster_file::{ClusterFile, ClusterListing, FILE_TOKEN_PREFIX, ca_fingerprint};
 pub use discovery::Discovery;
 pub use duration::parse_duration;
-pub use folkmoot_core::mvcc::quota::Quota;
+pub use folkmoot_core::mvcc::quota::{Quota, SERVICE_ROLE_PREFIX};
 pub use gates::{FeatureGates, Gate, parse_bool};
 pub use initial_cluster::{InitialCluster, InitialMember};
 pub use log_rotation::LogRotation;
@@ -50,6 +52,8 @@ pub const LISTEN_PEER_URL_DEFAULT: &str = "http://localhost:2380";
 pub const DEFAULT_CLUSTER_TOKEN: &str = "etcd-cluster";
 /// Quota in bytes if `--quota-backend-bytes` is 0.
 pub const QUOTA_BYTES_DEFAULT: i64 = 2 << 30;
+/// Stands for all other services in `--service-quotas`.
+pub const ANY_SERVICE: &str = "*";
 
 /// Lowest level that is logged.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -161,8 +165,16 @@ pub struct Config {
     pub write_prefixes: Vec<String>,
     /// `--prefix-quotas`: limits on the keys and bytes below prefixes.
     pub prefix_quotas: Vec<Quota>,
+    /// `--service-quotas`: limits that replace the default ones, for the service that each names.
+    pub service_quotas: Vec<Quota>,
     /// The origin of these settings, if it is a file.
     pub file: Option<ConfigFile>,
+    /// `--cluster-file`.
+    pub cluster_file: Option<ClusterFile>,
+    /// `--cert-hosts`: further hosts in the certificate that the member issues for its clients.
+    pub cert_hosts: Vec<String>,
+    /// `--cert-lifetime`: validity of the certificates that the member issues.
+    pub cert_lifetime: Duration,
     /// Makes the program's allocator return unused memory to the system. Does nothing by default.
     pub release_memory: fn(),
     /// `--grpc-keepalive-interval`: interval of pings on idle connections. Zero disables them.
@@ -298,7 +310,11 @@ impl Default for Config {
                 .map(|kind| format!("/registry/{kind}/"))
                 .into(),
             prefix_quotas: Vec::new(),
+            service_quotas: Vec::new(),
             file: None,
+            cluster_file: None,
+            cert_hosts: Vec::new(),
+            cert_lifetime: Duration::from_secs(90 * 24 * 3600),
             release_memory: || {},
             keepalive_interval: Duration::from_secs(2 * 3600),
             keepalive_timeout: Duration::from_secs(20),

@@ -13,10 +13,10 @@ use super::console::Connect;
 pub enum ProblemMetrics {
     /// The member scans nothing.
     Off,
-    /// One series for each problem, with a number in place of its subject.
+    /// One series for each problem, with a number in place of its subject unless the scraper has a login.
     #[default]
     Kinds,
-    /// One series for each problem, with the name of its subject. `/metrics` has no login, so this is no default.
+    /// One series for each problem, with the name of its subject for every scraper.
     Subjects,
 }
 
@@ -50,13 +50,22 @@ pub struct WorkMetrics {
     pub link_lag_seconds: BTreeMap<String, u64>,
 }
 
-/// The result of one round of a [`ProblemScan`].
+/// The series about applications, with or without the names of their subjects.
 #[derive(Clone, Debug, Default)]
-pub struct Findings {
-    /// The series of the metric.
+pub struct Series {
+    /// The series of `folkmoot_problems`.
     pub counts: Vec<ProblemCount>,
     /// The series of jobs, queues and links, by environment. The empty name stands for none.
     pub work: BTreeMap<String, WorkMetrics>,
+}
+
+/// The result of one round of a [`ProblemScan`].
+#[derive(Clone, Debug, Default)]
+pub struct Findings {
+    /// The series for a scraper that may see names.
+    pub named: Series,
+    /// The series for any other.
+    pub anonymous: Series,
     /// Estimated memory that the scan keeps for its next round.
     pub bytes_held: usize,
     /// Whether the round ran out of time while it was making progress, so that the series are incomplete.

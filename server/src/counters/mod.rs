@@ -65,6 +65,8 @@ pub struct Metrics {
     pub scrapes: Counter,
     /// Shares one rendering among concurrent scrapes.
     pub renderer: Arc<Renderer>,
+    /// The same for the scrapes that may see names.
+    pub named_renderer: Arc<Renderer>,
     /// Exporter of traces, if it is enabled.
     pub traces: Option<Traces>,
     extensive: bool,
@@ -88,6 +90,7 @@ impl Metrics {
             scrapes_running: InProgress::default(),
             scrapes: Counter::default(),
             renderer: Arc::default(),
+            named_renderer: Arc::default(),
             traces: None,
             extensive,
             runtimes: Mutex::default(),

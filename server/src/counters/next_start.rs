@@ -13,6 +13,8 @@ const CHECK_TIME_MAX: Duration = Duration::from_secs(30);
 pub struct NextStart {
     failed: Mutex<BTreeSet<&'static str>>,
     running: Mutex<Option<(&'static str, Instant)>>,
+    /// The voters that `--cluster-file` has listed most recently, in the form of `--initial-cluster`.
+    pub listed_voters: Mutex<Option<String>>,
 }
 
 impl NextStart {

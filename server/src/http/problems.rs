@@ -3,7 +3,6 @@
 //! Only the leader scans, so a cluster pays for one scan. The scan is a client of this member with a row in the
 //! table of connections: its reads take turns with all others, and it ends when the member needs its memory.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -57,7 +56,7 @@ async fn scan(
         return Ok(());
     }
     // The age also grows if no round ever succeeds.
-    let nothing_yet = || LastScan { counts: Vec::new(), work: BTreeMap::new(), at: Instant::now() };
+    let nothing_yet = || LastScan { findings: Arc::default(), at: Instant::now() };
     node.counters().problems.lock().get_or_insert_with(nothing_yet);
 
     if !has_recipes(node, problem_scanner.prefixes()).await? {
@@ -115,6 +114,6 @@ async fn has_recipes(node: &NodeHandle, prefixes: &'static [&'static str]) -> io
     found.await.map_err(|failure| io::Error::other(format!("{:?}", node.failed(failure))))
 }
 
-fn publish(node: &NodeHandle, Findings { counts, work, .. }: Findings) {
-    *node.counters().problems.lock() = Some(LastScan { counts, work, at: Instant::now() });
+fn publish(node: &NodeHandle, findings: Findings) {
+    *node.counters().problems.lock() = Some(LastScan { findings: Arc::new(findings), at: Instant::now() });
 }

@@ -245,7 +245,10 @@ impl hyper::service::Service<Request<Incoming>> for Router {
         let websocket = Arc::clone(&self.websocket);
         boxed_call(call, move || async move {
             let response = if serves == Serves::Metrics {
-                Box::pin(monitor::metrics_or_health(&services.node, request.method(), request.uri())).await
+                Box::pin(async {
+                    monitor::metrics_or_health(&services.node, &unbox(request).into_parts().0).await
+                })
+                .await
             } else {
                 services.handle_plain(request, &websocket).await
             };
@@ -290,7 +293,8 @@ impl Services {
             return origin.add_to(redirect);
         }
         if !self.access.is_gateway_call(request.uri().path()) {
-            let response = Box::pin(monitor::handle(&self.node, request.method(), request.uri())).await;
+            let response =
+                Box::pin(async { monitor::handle(&self.node, &unbox(request).into_parts().0).await }).await;
             return origin.add_to(response);
         }
         if !gateway::is_upgrade(request.headers()) {

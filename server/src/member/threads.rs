@@ -219,7 +219,9 @@ pub fn start_member(
     node.observe(Box::new(ApplyTimer::new(Arc::clone(&metrics), settings.warning_apply_duration)));
 
     let reader = node.reader();
-    reader.set_quotas(&config.prefix_quotas);
+    for quota in &config.prefix_quotas {
+        reader.add_quota(quota.clone());
+    }
     let hub_state = new_hub(&settings, &budgets.connections.limits, &reader);
 
     let published = Arc::new(Published::new(identity.member_id, node.status()));

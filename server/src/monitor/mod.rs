@@ -10,12 +10,14 @@ mod contract;
 pub(crate) mod health;
 mod histograms;
 mod profiles;
+mod scraper;
 mod table;
 mod view;
 
 pub use cluster::check_cluster;
 pub use table::{METRICS, Metric};
 
+use http::request::Parts;
 use http::{HeaderValue, Method, Response, StatusCode, Uri, header};
 use serde_json::json;
 
@@ -25,7 +27,8 @@ use crate::version::{CLUSTER_VERSION, ETCD_VERSION};
 use crate::wire::{ResponseBody, plain_text};
 
 /// Handles a non-gRPC request on a client listener.
-pub async fn handle(node: &NodeHandle, method: &Method, uri: &Uri) -> Response<ResponseBody> {
+pub async fn handle(node: &NodeHandle, request: &Parts) -> Response<ResponseBody> {
+    let Parts { method, uri, .. } = request;
     if let Some(name) = uri.path().strip_prefix("/debug/pprof/")
         && node.settings().config.enable_pprof
     {
@@ -35,16 +38,17 @@ pub async fn handle(node: &NodeHandle, method: &Method, uri: &Uri) -> Response<R
     match uri.path() {
         "/version" if *method == Method::GET => version(node),
         "/version" => not_allowed(),
-        _ => metrics_or_health(node, method, uri).await,
+        _ => metrics_or_health(node, request).await,
     }
 }
 
 /// Handles a metrics or health check request, and returns 404 for any other path. This is all that a metrics listener
 /// serves.
-pub async fn metrics_or_health(node: &NodeHandle, method: &Method, uri: &Uri) -> Response<ResponseBody> {
+pub async fn metrics_or_health(node: &NodeHandle, request: &Parts) -> Response<ResponseBody> {
+    let Parts { method, uri, .. } = request;
     let (probe, rest) = match split_first_segment(uri.path()) {
         // As in etcd, any method returns the metrics.
-        ("/metrics", "") => return view::respond(node).await,
+        ("/metrics", "") => return view::respond(node, &request.headers).await,
         ("/health", "") => (None, ""),
         ("/livez", rest) if rest != "/" => (Some(Probe::Live), rest),
         ("/readyz", rest) if rest != "/" => (Some(Probe::Ready), rest),

@@ -90,7 +90,8 @@ async fn processor_time(duration: Duration) -> pprof::Result<Vec<u8>> {
 /// Returns an encoded profile of the resident memory, with one sample for each part of the server.
 fn memory(node: &NodeHandle) -> Vec<u8> {
     let mut profile = Profile::new("inuse_space", "bytes");
-    for (part, bytes) in View::of(node).memory_parts() {
+    let has_names = false;
+    for (part, bytes) in View::of(node, has_names).memory_parts() {
         profile.add([part.to_owned()], bytes);
     }
     profile.add_rest("other", resident_bytes());

@@ -2,7 +2,7 @@
 //!
 //! A metric that also exists in etcd has the same name, type and labels, even where etcd's labels are not lowercase.
 //! Labels are listed in alphabetical order. No label value comes from a client, except the subjects that
-//! `--problem-metrics=subjects` allows.
+//! [`super::scraper`] allows.
 
 use std::collections::BTreeMap;
 
@@ -359,13 +359,13 @@ metrics! {
         |view, out| out.value(view.status.out_of_service().is_some());
     "folkmoot_peers_unreachable" Gauge [] "Other members that are disconnected, or accept no new connection at their peer URLs." =>
         |view, out| out.value(view.diagnostics.disconnected_peers.len());
-    "folkmoot_prefix_quota_limit" Gauge ["prefix" "unit"] "Keys or bytes that --prefix-quotas allows below a prefix." =>
-        |view, out| for usage in view.node.reader().quota_usages() {
-            out.labelled(&[&usage.quota.prefix, usage.quota.unit()], usage.quota.max);
+    "folkmoot_prefix_quota_limit" Gauge ["prefix" "unit"] "Keys or bytes that a quota allows below a prefix, or to a service that has used half of its own." =>
+        |view, out| for (label, usage) in &view.quotas {
+            out.labelled(&[label, usage.quota.unit()], usage.quota.max);
         };
     "folkmoot_prefix_quota_used" Gauge ["prefix" "unit"] "Live keys, or bytes of live keys and values, below a prefix with a quota." =>
-        |view, out| for usage in view.node.reader().quota_usages() {
-            out.labelled(&[&usage.quota.prefix, usage.quota.unit()], usage.used);
+        |view, out| for (label, usage) in &view.quotas {
+            out.labelled(&[label, usage.quota.unit()], usage.used);
         };
     "folkmoot_problems" Gauge ["environment" "kind" "severity" "subject" "subject_kind"] "Open problems of the cluster and its applications. Only the Raft leader exports them, or a member without one." =>
         |view, out| for series in view.problems() {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use folkmoot_core::cluster::Alarm;
 use folkmoot_core::mvcc::StoreCounts;
+use folkmoot_core::mvcc::quota::QuotaUsage;
 use folkmoot_core::node::StatusCounts;
 use folkmoot_core::types::MemberId;
 use folkmoot_core::watch::HubStats;
@@ -13,10 +14,11 @@ use folkmoot_prometheus::write_metric;
 use folkmoot_proto::etcdserverpb::Diagnostics;
 use folkmoot_storage::DiskSpace;
 use folkmoot_tls::ClientCertificates;
-use http::{HeaderValue, Response, StatusCode, header};
+use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
 
 use super::table::METRICS;
-use crate::config::problems::{ProblemCount, WorkMetrics};
+use crate::config::SERVICE_ROLE_PREFIX;
+use crate::config::problems::{ProblemCount, ProblemMetrics, WorkMetrics};
 use crate::counters::{LastScan, Metrics, PeerMetrics, RuntimeMetrics};
 use crate::limits::{Client, acquire_permit, unread_bytes};
 use crate::member::{NodeHandle, Published};
@@ -52,8 +54,12 @@ pub struct View<'a> {
     pub engine: EngineState,
     /// Space on the fuller of the disks of the database and the log; `None` if it is unknown.
     pub disk: Option<DiskSpace>,
+    /// Whether the series may name services, jobs and queues.
+    pub has_names: bool,
     /// The problems of applications, if this member scans them.
     pub last_scan: Option<LastScan>,
+    /// The quotas, each with the label of its prefix or service.
+    pub quotas: Vec<(String, QuotaUsage)>,
     /// The certificates of its clients.
     pub client_certificates: ClientCertificates,
     /// Resources of the process.
@@ -70,7 +76,7 @@ pub struct EngineState {
 
 impl<'a> View<'a> {
     /// Reads the current state. Blocks for a few milliseconds at most.
-    pub fn of(node: &'a NodeHandle) -> Self {
+    pub fn of(node: &'a NodeHandle, has_names: bool) -> Self {
         let metrics = node.counters();
         let engine = node.disk().engine().current();
         // The scan notices a lost leadership only after its pause.
@@ -85,7 +91,9 @@ impl<'a> View<'a> {
                 .map(|(_, acceptor, _)| acceptor.client_certificates(now))
                 .unwrap_or_default(),
             node,
+            has_names,
             last_scan,
+            quotas: quotas(node, has_names),
             status: node.status(),
             id: node.member_id().to_string(),
             diagnostics: crate::api::diagnostics(node),
@@ -114,7 +122,9 @@ impl<'a> View<'a> {
     /// Returns one metric of jobs, queues or links: the environment and the subject of each series, and its value.
     pub fn work(&self, metric: fn(&WorkMetrics) -> &BTreeMap<String, u64>) -> Vec<([&str; 2], u64)> {
         let mut series = Vec::new();
-        for (environment, work) in self.last_scan.iter().flat_map(|last_scan| &last_scan.work) {
+        for (environment, work) in
+            self.last_scan.iter().flat_map(|last_scan| &last_scan.series(self.has_names).work)
+        {
             series.extend(
                 metric(work)
                     .iter()
@@ -126,10 +136,16 @@ impl<'a> View<'a> {
 
     /// Returns the series of `folkmoot_problems`. A member that follows a Raft leader leaves them to it.
     pub fn problems(&self) -> Vec<ProblemCount> {
-        let mut counts =
-            self.last_scan.as_ref().map(|last_scan| last_scan.counts.clone()).unwrap_or_default();
+        let mut counts = self
+            .last_scan
+            .as_ref()
+            .map(|last_scan| last_scan.series(self.has_names).counts.clone())
+            .unwrap_or_default();
         if self.status.leader().is_none_or(|leader| leader == self.node.member_id()) {
-            let detail = self.node.settings().config.problem_metrics;
+            let detail = match self.node.settings().config.problem_metrics {
+                ProblemMetrics::Kinds if self.has_names => ProblemMetrics::Subjects,
+                configured => configured,
+            };
             super::cluster::count(&self.diagnostics.problems, detail, &mut counts);
         }
         counts
@@ -181,9 +197,28 @@ impl<'a> View<'a> {
     }
 }
 
+/// Returns the quotas with their labels. A service is listed once it has used half of a quota, which bounds the series.
+fn quotas(node: &NodeHandle, has_names: bool) -> Vec<(String, QuotaUsage)> {
+    node.admission().services().follow_roles(node);
+    let mut usages = node.reader().quota_usages();
+    usages.retain(|usage| !usage.quota.is_of_role() || usage.used > usage.quota.max / 2);
+
+    let mut numbers = 1..;
+    let label = |usage: QuotaUsage| {
+        let subject = &usage.quota.subject;
+        let is_hidden = usage.quota.is_of_role() && (!has_names || subject.contains(char::is_control));
+        let number = is_hidden.then(|| numbers.next()).flatten();
+        (
+            number.map_or_else(|| subject.clone(), |number: usize| format!("{SERVICE_ROLE_PREFIX}#{number}")),
+            usage,
+        )
+    };
+    usages.into_iter().map(label).collect()
+}
+
 /// Returns all metrics of a member in Prometheus' text format. Blocks for a few milliseconds.
-pub fn render(node: &NodeHandle) -> String {
-    let view = View::of(node);
+pub fn render(node: &NodeHandle, has_names: bool) -> String {
+    let view = View::of(node, has_names);
     let mut text = String::with_capacity(TEXT_BYTES);
     for metric in METRICS {
         write_metric(&mut text, metric.name, metric.metric_type, metric.labels, metric.help, |out| {
@@ -197,7 +232,8 @@ const TEXT_FORMAT: HeaderValue = HeaderValue::from_static("text/plain; version=0
 
 /// Returns all of a member's metrics. The response holds one of the connection's permits until it is sent, so a client
 /// that stops reading delays only its own requests.
-pub async fn respond(node: &NodeHandle) -> Response<ResponseBody> {
+pub async fn respond(node: &NodeHandle, headers: &HeaderMap) -> Response<ResponseBody> {
+    let has_names = super::scraper::may_see_names(node, headers).await;
     let metrics = node.counters();
     let _running = metrics.scrapes_running.enter();
     if let Some(client) = Client::current() {
@@ -206,7 +242,8 @@ pub async fn respond(node: &NodeHandle) -> Response<ResponseBody> {
     acquire_permit().await;
 
     let handle = node.clone();
-    let Ok(text) = metrics.renderer.next(move || render(&handle)).await else {
+    let renderer = if has_names { &metrics.named_renderer } else { &metrics.renderer };
+    let Ok(text) = renderer.next(move || render(&handle, has_names)).await else {
         // The rendering fails only if the server is stopping.
         let mut response = Response::new(ResponseBody::End);
         *response.status_mut() = StatusCode::SERVICE_UNAVAILABLE;

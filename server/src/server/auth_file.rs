@@ -23,11 +23,10 @@ use serde::Deserialize;
 use zeroize::Zeroizing;
 
 use super::declared_users::DeclaredUsers;
-use crate::api::prefix_end;
 use crate::auth::{PASSWORD_BYTES_MAX, Secret};
 use crate::config::{Config, ConfigError, Password};
 use crate::member::NodeHandle;
-use crate::wire::CallError;
+use crate::wire::{CallError, prefix_end};
 
 const FILE_BYTES_MAX: usize = 1 << 20;
 const RETRY_PAUSE: Duration = Duration::from_millis(200);

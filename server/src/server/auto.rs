@@ -1,5 +1,6 @@
 //! The part of a running member in `--initial-cluster-state auto`. [`auto`] makes the decisions.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use folkmoot_core::auth::Caller;
@@ -7,8 +8,10 @@ use folkmoot_core::cluster::Member;
 use folkmoot_core::cluster::auto::{self, Change};
 use folkmoot_core::codec::cluster::{member_add, member_promote, member_remove};
 use folkmoot_peer::{PeerTls, fetch_cluster};
-use futures_util::future::join_all;
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
 
+use crate::config::{InitialCluster, identity};
 use crate::member::NodeHandle;
 
 /// Pause between two checks of a member, and between two requests for a promotion.
@@ -26,19 +29,36 @@ pub async fn replace_lost_members(node: NodeHandle, tls: PeerTls) {
         }
     };
 
-    let others = new_cluster.members.iter().filter(|member| member.id != new_cluster.identity.member_id);
-    let tasks = Vec::from_iter(others.map(|initial| keep_replacing(&node, &tls, initial)));
-    join_all(tasks).await;
+    let mut watched = BTreeSet::from([new_cluster.identity.member_id]);
+    let mut tasks = FuturesUnordered::new();
+    loop {
+        for initial in new_cluster.members.iter().cloned().chain(listed_voters(&node)) {
+            if watched.insert(initial.id) {
+                tasks.push(keep_replacing(&node, &tls, initial));
+            }
+        }
+        tokio::select! {
+            Some(()) = tasks.next() => {}
+            () = tokio::time::sleep(PAUSE) => {}
+        }
+    }
+}
+
+/// Returns the voters of the cluster file, which may have grown since the start.
+fn listed_voters(node: &NodeHandle) -> Vec<Member> {
+    let listed = node.counters().next_start.listed_voters.lock().clone();
+    let Some(Ok(cluster)) = listed.as_deref().map(InitialCluster::parse) else { return Vec::new() };
+    identity::initial_members(&cluster, &node.settings().config.initial_cluster_token)
 }
 
 /// Replaces the member at the URLs of `initial` each time that it comes back without data; never returns. Logs a
 /// repeated failure or bar only once.
-async fn keep_replacing(node: &NodeHandle, tls: &PeerTls, initial: &Member) {
+async fn keep_replacing(node: &NodeHandle, tls: &PeerTls, initial: Member) {
     let mut last_failure = None;
     let mut last_barred = None;
     loop {
         tokio::time::sleep(PAUSE).await;
-        let Some(change) = next_change(node, tls, initial).await else { continue };
+        let Some(change) = next_change(node, tls, &initial).await else { continue };
         if let Change::Add(member) = &change
             && is_barred(node, member)
         {

@@ -16,7 +16,9 @@ use super::auth_file::AuthFile;
 use crate::auth::issuers::Issuer;
 use crate::auth::{Jwt, JwtOptions};
 use crate::backup::{self, KeyDigest};
-use crate::config::{Config, ConfigFile, Password, STREAM_OUTPUTS, ServiceUrl, Settings};
+use crate::config::{
+    ClusterFile, ClusterListing, Config, ConfigFile, Password, STREAM_OUTPUTS, ServiceUrl, Settings,
+};
 use crate::counters::NextStart;
 use crate::member::{NodeHandle, spawn_thread};
 
@@ -30,6 +32,8 @@ type Outcome = Result<(), String>;
 pub(super) fn watch(node: &NodeHandle, backup_key: Option<KeyDigest>) -> io::Result<()> {
     let settings = Settings::clone(node.settings());
     let token_options = node.authenticator().jwt_options().cloned();
+    let listed_voters = settings.config.cluster_file.as_ref().map(|file| file.listing.voters.clone());
+    *node.counters().next_start.listed_voters.lock() = listed_voters;
     let results = Arc::downgrade(&node.counters().next_start);
 
     let work = move || {
@@ -53,6 +57,9 @@ fn check_inputs(
     if let Some(ConfigFile { path, check }) = &config.file {
         results.record("--config-file", || loads(path, check));
     }
+    if let Some(file) = &config.cluster_file {
+        results.record("--cluster-file", || loads(&file.path, |_| follow_cluster_file(file, results)));
+    }
     if let Some(path) = &config.auth_file {
         results.record("--auth-file", || loads(path, AuthFile::load));
     }
@@ -75,6 +82,19 @@ fn check_inputs(
         let load = |path: &Path| folkmoot_tls::https_config(backup::CA_BUNDLE, Some(path));
         results.record(backup::CA_BUNDLE, || loads(&path, load));
     }
+}
+
+/// Reads the cluster file again, and takes over its list of voters.
+fn follow_cluster_file(file: &ClusterFile, results: &NextStart) -> Outcome {
+    let ClusterListing { token, voters, .. } = (file.read)(&file.path)?;
+    if token != file.listing.token {
+        return Err(format!(
+            "the file is from another cluster: put this cluster's back; path={}",
+            file.path.display()
+        ));
+    }
+    *results.listed_voters.lock() = Some(voters);
+    Ok(())
 }
 
 /// Checks the places that a start writes to or listens at, without changing them.

@@ -17,7 +17,7 @@ use folkmoot_storage::{
 use super::bootstrap::{self, Ports};
 use crate::backup::RestoreOrigin;
 use crate::config::identity::NewCluster;
-use crate::config::{ClusterState, Config, Settings};
+use crate::config::{ClusterState, Config, ConfigError, FILE_TOKEN_PREFIX, Settings};
 use crate::member::peer::{self, Admission, KnownDisks};
 use crate::member::{Certificates, OpenedStore, StartError};
 
@@ -120,6 +120,7 @@ pub fn open(
     super::duplicate::refuse_recorded(&dir)?;
     super::placeholder::check_log_is_trusted(&dir)?;
     let checked = CheckedStore::read(dir, store_options(config))?;
+    check_cluster_file(config, &rows::load_cluster_token(checked.engine())?)?;
     let identity = checked.dir().identity();
     let applied = checked.applied().clone();
     let tls = &certificates.peers;
@@ -174,6 +175,35 @@ pub fn open(
         has_bootstrapped,
         placeholder: None,
     })
+}
+
+/// Refuses data that belongs to another cluster file, or to none. The file would set root's password in that data, and
+/// without its file, the member would run without TLS and backups.
+fn check_cluster_file(config: &Config, stored_token: &str) -> Result<(), ConfigError> {
+    // A joining member has no token until it has received the cluster's rows.
+    if stored_token.is_empty() || stored_token == config.initial_cluster_token {
+        return Ok(());
+    }
+
+    let data_dir = config.data_dir.display();
+    let reason = match (&config.cluster_file, stored_token.strip_prefix(FILE_TOKEN_PREFIX)) {
+        (None, None) => return Ok(()),
+        (None, Some(id)) => format!(
+            "the data belongs to a cluster with a cluster file: start with --cluster-file, or put the file back; \
+             id={id}"
+        ),
+        (Some(file), Some(id)) => format!(
+            "the cluster file is from another cluster than the data: use the file with this id, or another \
+             --data-dir; id={id} path={}",
+            file.path.display()
+        ),
+        (Some(file), None) => format!(
+            "the data belongs to a cluster that was created without a cluster file: start without the file, or with \
+             an empty --data-dir; to keep the keys, use `folkmoot snapshot restore --cluster-file`; path={}",
+            file.path.display()
+        ),
+    };
+    Err(ConfigError(format!("{reason} data-dir={data_dir}")))
 }
 
 /// Returns the options with which a server opens its store.

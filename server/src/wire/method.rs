@@ -203,8 +203,9 @@ impl Method {
     }
 
     /// Returns whether a learner accepts the method. The `KV` service further restricts ranges to serializable ones.
+    /// Unlike in etcd, a learner accepts logins, without which a user with a password could call none of the others.
     pub fn is_served_by_learners(self) -> bool {
-        matches!(self, Self::Status | Self::Snapshot | Self::Range | Self::Top)
+        matches!(self, Self::Status | Self::Snapshot | Self::Range | Self::Top | Self::Authenticate)
     }
 
     /// Returns whether the method's metrics are exported before its first call, as in etcd.

@@ -3,6 +3,7 @@
 pub mod describe;
 mod grpc;
 mod method;
+mod prefix;
 mod status;
 mod txn_size;
 
@@ -12,5 +13,6 @@ pub use grpc::{
     frame_message, grpc_response, initial_code, plain_text, split_timeout, time_left,
 };
 pub use method::{Method, ServiceName, split_path};
+pub use prefix::prefix_end;
 pub use status::{CODES, CallError, UNDECODABLE, cancel_reason, status, undecodable, without_code};
 pub use txn_size::{decoded_bytes, has_too_many_ops};

@@ -41,6 +41,10 @@ pub fn status(error: impl Into<CallError>) -> Status {
             logged
         }
         CallError::DeadlineExceeded => Status::deadline_exceeded("context deadline exceeded"),
+        CallError::OverQuota(quota) if quota.is_of_role() => Status::resource_exhausted(format!(
+            "folkmoot: write exceeds the quota of its service, delete keys or raise the quota: --service-quotas={}",
+            quota.to_string().trim_start_matches(folkmoot_core::mvcc::quota::SERVICE_ROLE_PREFIX)
+        )),
         CallError::OverQuota(quota) => Status::resource_exhausted(format!(
             "folkmoot: write exceeds the quota of a prefix, delete keys below it or raise the quota: \
              --prefix-quotas={quota}"

@@ -10,6 +10,8 @@ mod space;
 mod tests;
 mod tokens;
 
+pub use settings::{CLUSTER_FILE, LISTED_VOTERS};
+
 use std::time::Duration;
 
 use folkmoot_proto::etcdserverpb::{

@@ -1,8 +1,13 @@
 //! Checks that the members agree in the settings that govern the whole cluster, and that these still fit it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Advice, Check, Cluster, FirstStep};
+
+/// The shared setting of a member with a cluster file. Its value identifies the CAs that the member trusts.
+pub const CLUSTER_FILE: &str = "--cluster-file";
+/// The shared setting with the voters in that file, in the form of `--initial-cluster`. It changes without a restart.
+pub const LISTED_VOTERS: &str = "--cluster-file members";
 
 /// The names of the members that have each value of a setting.
 type Values<'a> = BTreeMap<&'a str, Vec<String>>;
@@ -11,7 +16,7 @@ type Values<'a> = BTreeMap<&'a str, Vec<String>>;
 pub(super) fn check(cluster: &Cluster) -> Vec<Advice> {
     let mut flags: BTreeMap<&str, Values<'_>> = BTreeMap::new();
     for (member, diagnostics) in cluster.diagnostics() {
-        for setting in &diagnostics.settings {
+        for setting in diagnostics.settings.iter().filter(|setting| setting.flag != LISTED_VOTERS) {
             let values = flags.entry(&setting.flag).or_default();
             values.entry(&setting.value).or_default().push(member.label());
         }
@@ -21,8 +26,40 @@ pub(super) fn check(cluster: &Cluster) -> Vec<Advice> {
     flags.iter().map(|(flag, values)| difference(flag, values)).collect()
 }
 
-/// Reports each member of a grown cluster that still has the settings with which it began alone.
+/// Reports each member whose settings describe an earlier size of the cluster.
 pub(super) fn initial_cluster(cluster: &Cluster) -> Vec<Advice> {
+    [began_alone(cluster), outdated_files(cluster)].into_iter().flatten().collect()
+}
+
+/// Reports each member whose cluster file lists other voters than the cluster has. Learners count as voters.
+fn outdated_files(cluster: &Cluster) -> Vec<Advice> {
+    let voters = cluster.members.iter().map(|report| &report.member).filter(|member| !member.is_observer);
+    let actual = BTreeSet::from_iter(voters.flat_map(|member| &member.peer_urls).map(String::as_str));
+
+    let mut all = Vec::new();
+    for (member, diagnostics) in cluster.diagnostics() {
+        let Some(setting) = diagnostics.settings.iter().find(|setting| setting.flag == LISTED_VOTERS) else {
+            continue;
+        };
+        let listed =
+            BTreeSet::from_iter(setting.value.split(',').filter_map(|pair| Some(pair.split_once('=')?.1)));
+        let difference = match (actual.difference(&listed).next(), listed.difference(&actual).next()) {
+            (Some(url), _) => format!("lacks the member at {url}"),
+            (None, Some(url)) => format!("lists {url}, which is not a member"),
+            (None, None) => continue,
+        };
+        let problem = format!(
+            "the cluster file of {} {difference}, which could mislead it after the loss of its volume: give every \
+             member the current file, which needs no restart",
+            member.label()
+        );
+        all.push(Advice::new(Check::InitialCluster, problem, FirstStep::MemberList).about(member));
+    }
+    all
+}
+
+/// Reports each member of a grown cluster that still has the settings with which it began alone.
+fn began_alone(cluster: &Cluster) -> Vec<Advice> {
     if cluster.members.len() < 2 {
         return Vec::new();
     }

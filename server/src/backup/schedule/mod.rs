@@ -146,8 +146,9 @@ impl Schedule {
         }
 
         let repository = Repository::new(&settings.to, settings.key_file.as_slice());
-        let repository = Arc::new(repository.map_err(|error| ConfigError(error.to_string()))?);
-        if settings.key_file.is_none() {
+        let repository = repository.map_err(|error| ConfigError(error.to_string()))?;
+        let repository = Arc::new(repository.with_keys(&settings.keys));
+        if repository.keys.is_empty() {
             tracing::warn!(
                 "backups are not encrypted, so a reader of the destination gets all values and password hashes: \
                  set --backup-key-file"

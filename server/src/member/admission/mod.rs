@@ -8,7 +8,7 @@
 //! | backpressure | [`backpressure`] | the watch hub or the engine is behind |
 //! | rate limiting | [`rate_limiting`] | history fills the store faster than it's reclaimed |
 //! | memory | [`checks`] | it adds a key or a lease while memory is low |
-//! | quotas | [`prefix_quotas`] | its prefix is full |
+//! | quotas | [`prefix_quotas`] | its prefix is full, or the [quota of its service](service_quotas) |
 //!
 //! All of this happens before the log, so a refused write has no effect, and members with different limits can't diverge.
 
@@ -18,6 +18,7 @@ mod fair_queuing;
 mod leases;
 mod prefix_quotas;
 mod rate_limiting;
+mod service_quotas;
 
 use std::time::Instant;
 
@@ -32,6 +33,7 @@ use self::leases::{LeaseShares, PendingGrant};
 pub(super) use self::prefix_quotas::{has_quotas, reserve};
 use self::rate_limiting::Delay;
 pub use self::rate_limiting::Space;
+use self::service_quotas::ServiceQuotas;
 use super::NodeHandle;
 use crate::config::Settings;
 use crate::limits::{Limit, QueuePermit, limited};
@@ -64,6 +66,7 @@ pub struct Admission {
     backpressure: Backpressure,
     space: Option<Space>,
     leases: LeaseShares,
+    services: ServiceQuotas,
 }
 
 impl Admission {
@@ -74,12 +77,18 @@ impl Admission {
             backpressure: Backpressure::new(backlog_bytes_max, settings.config.limits.pending_proposals),
             space: Space::new(settings, was_full),
             leases: LeaseShares::default(),
+            services: ServiceQuotas::new(settings),
         }
     }
 
     /// Returns the fair queue of writes, for its metrics.
     pub fn queue(&self) -> &WriteQueue {
         &self.queue
+    }
+
+    /// Returns the quotas of services.
+    pub fn services(&self) -> &ServiceQuotas {
+        &self.services
     }
 
     /// Returns the state of `--compact-near-quota`; `None` if that is off.

@@ -1,4 +1,5 @@
-//! Enforces `--prefix-quotas` on every command that this member proposes. The key store does the counting.
+//! Enforces `--prefix-quotas` and `--service-quotas` on every command that this member proposes. The key store does the
+//! counting.
 
 use std::time::Instant;
 
@@ -10,13 +11,15 @@ use folkmoot_core::mvcc::quota::Reservation;
 use folkmoot_core::mvcc::{RequestOp, TxnRequest};
 
 use super::latest_start;
+use super::service_quotas::limited_roles;
 use crate::limits::{Limit, limited};
 use crate::member::NodeHandle;
 use crate::wire::CallError;
 
-/// Returns whether any quota is set. If not, [`reserve`] can be skipped.
-pub fn has_quotas(node: &NodeHandle) -> bool {
-    !node.settings().config.prefix_quotas.is_empty()
+/// Returns whether any quota applies to a caller. If not, [`reserve`] can be skipped.
+pub fn has_quotas(node: &NodeHandle, caller: &Caller) -> bool {
+    let is_service = || !limited_roles(&node.authenticator().load(), caller).is_empty();
+    !node.settings().config.prefix_quotas.is_empty() || (matches!(caller, Caller::User(_)) && is_service())
 }
 
 /// Reserves room for the puts of a command, or rejects it. Returns `None` unless it is a put or a transaction.
@@ -60,6 +63,9 @@ fn try_reserve(
 
     // A caller without permission must neither see a quota nor take room in it. Leaving the denial to apply would let
     // the write bypass the quota if the permission arrives first.
-    node.authenticator().load().check_with_leases(caller, &Call::Txn(&request), &|_, _| None)?;
-    node.reader().reserve(&request).map(Some).map_err(CallError::OverQuota)
+    let state = node.authenticator().load();
+    state.check_with_leases(caller, &Call::Txn(&request), &|_, _| None)?;
+
+    node.admission().services().follow_roles(node);
+    node.reader().reserve(&request, limited_roles(&state, caller)).map(Some).map_err(CallError::OverQuota)
 }

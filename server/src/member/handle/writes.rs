@@ -90,7 +90,7 @@ impl NodeHandle {
         };
 
         let is_small = cost_bytes <= SMALL_COMMAND_BYTES && !work.needs_allowance;
-        let reserves_room = command.kind == Kind::LeaseGrant || admission::has_quotas(self);
+        let reserves_room = command.kind == Kind::LeaseGrant || admission::has_quotas(self, caller);
         // A small command without an audit record or a reservation leaves nothing to finish after a cancellation.
         if !is_audited && is_small && !reserves_room {
             return self.replicate(caller, command, arrived).await;
@@ -140,7 +140,7 @@ impl NodeHandle {
         command: Command,
         arrived: Instant,
     ) -> Result<Reply, CallError> {
-        let _reservation = match admission::has_quotas(self) {
+        let _reservation = match admission::has_quotas(self, caller) {
             true => Box::pin(admission::reserve(self, caller, &command, arrived)).await?,
             false => None,
         };

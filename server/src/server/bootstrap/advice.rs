@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use folkmoot_core::cluster::auto::Standing;
 use folkmoot_core::types::MemberId;
-use folkmoot_peer::{BackupReport, ClusterInfo};
+use folkmoot_peer::{BackupReport, ClusterInfo, DialError};
 
 use super::backups::{Choice, Listing, restore_command};
 use super::rules::{Awaited, EmptyMember, Evidence, LOST_DATA};
@@ -19,6 +19,9 @@ pub fn summary(member: &EmptyMember<'_>, awaited: &Awaited, evidence: &Evidence<
         }
         Awaited::Operator => awaited_decision(&evidence.backups),
         Awaited::Directory => "the restore or import into its data directory; repeat it if it has failed",
+        Awaited::Addition if is_listed_observer(member) => {
+            "the existing cluster to add this observer: run `cluster remove`, and then `cluster add --observer`"
+        }
         Awaited::Addition => {
             "the existing cluster to add this member; that needs a quorum, room within --max-learners, and a member \
              with --initial-cluster-state=auto, the same token, and this one in its --initial-cluster; otherwise, or \
@@ -29,17 +32,33 @@ pub fn summary(member: &EmptyMember<'_>, awaited: &Awaited, evidence: &Evidence<
     format!("member has no data, waiting for {event}")
 }
 
+fn is_listed_observer(member: &EmptyMember<'_>) -> bool {
+    member
+        .config
+        .cluster_file
+        .as_ref()
+        .is_some_and(|file| file.listing.observers.contains(&member.config.name))
+}
+
 /// Names the members with these `ids`, each with its state.
 fn awaited_members(member: &EmptyMember<'_>, ids: &[MemberId], evidence: &Evidence<'_>) -> String {
     let mut names = Vec::new();
     for (other, response) in evidence.responses.iter().filter(|(other, _)| ids.contains(&other.id)) {
-        let state = response.as_ref().map_or("does not answer", |info| describe(member, info, evidence));
+        let state = match response {
+            Ok(info) => describe(member, info, evidence),
+            Err(error) if error.tried.iter().any(|(_, error)| matches!(error, DialError::Tls { .. })) => {
+                "fails the TLS handshake, as with another cluster's --cluster-file or CA"
+            }
+            Err(_) => "does not answer",
+        };
         names.push(format!("{} ({state})", other.name));
     }
     names.sort();
 
     let if_gone = if evidence.known().any(peer::has_data) {
         "start this member once with --initial-cluster-state=new"
+    } else if member.config.cluster_file.is_some() {
+        "remove it from the cluster file on all members, and restart them"
     } else {
         "remove it from --initial-cluster on all members"
     };

@@ -195,7 +195,9 @@ pub async fn restore(config: &Config, history: &str) -> Result<(), StartError> {
     let config = config.clone();
     let url = url_of(&config.backups, history);
     let work = move || -> Result<(), RestoreError> {
-        let plan = Repository::new(&url, config.backups.key_file.as_slice())?.plan(Target::Newest)?;
+        let repository =
+            Repository::new(&url, config.backups.key_file.as_slice())?.with_keys(&config.backups.keys);
+        let plan = repository.plan(Target::Newest)?;
         let changes = RestoreChanges { revision_bump: plan.revision_bump()?, ..RestoreChanges::default() };
         let restored = restore_plan(&plan, &config, changes)?;
 
@@ -228,6 +230,7 @@ pub fn restore_command(config: &Config, cluster: &InitialCluster, history: &str)
         ("wal-dir", config.wal_dir.as_deref().map(absolute)),
         ("storage-engine", config.storage_engine.map(|engine| engine.name().to_owned())),
         ("backup-key-file", config.backups.key_file.as_deref().map(absolute)),
+        ("cluster-file", config.cluster_file.as_ref().map(|file| absolute(&file.path))),
         ("name", Some(config.name.clone())),
         (
             "initial-advertise-peer-urls",
