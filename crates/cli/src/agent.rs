@@ -252,7 +252,7 @@ enum DevWord {
 
 /// Returns whether `word` goes to the member or to the agent. A word that is no flag of the agent goes to the member.
 fn dev_word(agent: &clap::Command, word: &OsStr) -> DevWord {
-    if word.to_str().is_some_and(serve::is_flag) {
+    if word.to_str().is_some_and(crate::settings::line::is_flag) {
         return DevWord::OfMember;
     }
     let Some((name, value)) = split_flag(word) else { return DevWord::OfMember };

@@ -60,6 +60,11 @@ pub struct TlsOptions {
 }
 
 impl TlsOptions {
+    /// Reads the CA bundle that is in use, if there is one.
+    pub fn read_authorities(&self) -> folkmoot_client::Result<Option<Vec<u8>>> {
+        self.for_library().read_authorities()
+    }
+
     /// Converts the options for the client library. `skip_verify` overrides the CA bundle.
     pub fn for_library(&self) -> Tls {
         let tls = match &self.authorities {

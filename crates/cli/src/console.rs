@@ -199,6 +199,7 @@ pub fn of_member(config: &folkmoot_server::Config) -> Option<Arc<dyn plugin::Con
     };
 
     let authorities = config.client_tls.trusted_ca_file.as_ref().or(config.peer_tls.trusted_ca_file.as_ref());
-    let config = Config { tls: authorities.map(Tls::from_files), is_read_only, ..member_config() };
+    let own_ca = config.client_tls.issuance.as_ref().map(|issuance| Tls::from_pem(issuance.ca.bundle()));
+    let config = Config { tls: own_ca.or(authorities.map(Tls::from_files)), is_read_only, ..member_config() };
     Some(Arc::new(Embedded(Console::new(config))))
 }

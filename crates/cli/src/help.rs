@@ -23,6 +23,7 @@ const GROUPS: [(&str, &[&str]); 8] = [
     (
         "The cluster",
         &[
+            "cluster",
             "inspect",
             "problem",
             "events",
@@ -43,7 +44,7 @@ const GROUPS: [(&str, &[&str]); 8] = [
     ("This program", &["completion", "version"]),
 ];
 /// Commands for which the connection options have no effect.
-const WITHOUT_CONNECTION: [&str; 5] = ["serve", "dev", "convert", "completion", "version"];
+const WITHOUT_CONNECTION: [&str; 6] = ["serve", "dev", "cluster", "convert", "completion", "version"];
 const CONNECTION_HINT: &str = "Connection options, such as --endpoints and --user: see folkmoot --help";
 /// The global option that the page of every command shows.
 const FORMAT_OPTION: &str = "write-out";

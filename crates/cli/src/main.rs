@@ -46,6 +46,7 @@ mod progress;
 mod proxy;
 mod serve;
 mod service_runtime;
+mod settings;
 mod signals;
 mod units;
 mod values;
@@ -113,6 +114,7 @@ fn run_command(cli: Cli) -> Result<()> {
         Command::Completion(args) => args.run::<Cli>(cli.globals.printer()?),
         Command::Version(args) => args.run(cli.globals.printer()?),
         Command::Context(args) => args.run(&cli.globals),
+        Command::Cluster(args) => runtime()?.block_on(args.run(&cli.globals)),
         Command::Login(args) => runtime()?.block_on(args.run(&cli.globals)),
         Command::Logout(args) => runtime()?.block_on(args.run(&cli.globals)),
         Command::Client(command) => {

@@ -8,7 +8,7 @@ use folkmoot_client::environments;
 use folkmoot_console::Connect;
 use folkmoot_oncall::problems::{Coverage, Problem, ProblemKind, ROOTS, StoreScan};
 use folkmoot_oncall::{Scope, SubjectKind};
-use folkmoot_server::config::problems::{self as plugin, Findings, ProblemCount, ProblemMetrics};
+use folkmoot_server::config::problems::{self as plugin, Findings, ProblemCount, ProblemMetrics, Series};
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use tokio::sync::{mpsc, oneshot};
@@ -26,18 +26,11 @@ type Request = oneshot::Sender<io::Result<Findings>>;
 
 /// Returns the scanner of a member, unless it is turned off.
 pub fn of_member(config: &folkmoot_server::Config) -> Option<Arc<dyn plugin::ProblemScanner>> {
-    let named_per_kind_max = match config.problem_metrics {
-        ProblemMetrics::Off => return None,
-        ProblemMetrics::Kinds => 0,
-        ProblemMetrics::Subjects => NAMED_PER_KIND_MAX,
-    };
-    Some(Arc::new(ProblemScanner { named_per_kind_max }))
+    (config.problem_metrics != ProblemMetrics::Off).then(|| Arc::new(ProblemScanner) as _)
 }
 
 #[derive(Debug)]
-struct ProblemScanner {
-    named_per_kind_max: usize,
-}
+struct ProblemScanner;
 
 impl plugin::ProblemScanner for ProblemScanner {
     fn prefixes(&self) -> &'static [&'static str] {
@@ -48,11 +41,10 @@ impl plugin::ProblemScanner for ProblemScanner {
 
     fn start(&self, connect: Connect) -> io::Result<Box<dyn plugin::ProblemScan>> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        let named_per_kind_max = self.named_per_kind_max;
         let (sender, requests) = mpsc::channel(1);
 
         let work = move || match runtime {
-            Ok(runtime) => runtime.block_on(answer(requests, connect, named_per_kind_max)),
+            Ok(runtime) => runtime.block_on(answer(requests, connect)),
             Err(error) => tracing::warn!(%error, "cannot start the scan for application problems"),
         };
         std::thread::Builder::new().name("problems".into()).spawn(work)?;
@@ -76,13 +68,14 @@ impl plugin::ProblemScan for ScanThread {
 }
 
 /// Runs a round for each request.
-async fn answer(mut requests: mpsc::Receiver<Request>, connect: Connect, named_per_kind_max: usize) {
+async fn answer(mut requests: mpsc::Receiver<Request>, connect: Connect) {
     let client = match folkmoot_console::own_member(connect) {
         Ok(client) => client,
         Err(error) => return tracing::warn!(%error, "cannot start the scan for application problems"),
     };
     let mut scan = StoreScan::new(client.clone(), Scope::all(), Coverage::All).writing_notes();
-    let mut meter = work::WorkMeters::new(named_per_kind_max);
+    let mut named = work::WorkMeters::new(NAMED_PER_KIND_MAX);
+    let mut anonymous = work::WorkMeters::new(0);
 
     while let Some(mut request) = requests.recv().await {
         let problems = tokio::select! {
@@ -90,9 +83,9 @@ async fn answer(mut requests: mpsc::Receiver<Request>, connect: Connect, named_p
             () = request.closed() => break,
         };
         let findings = problems.map(|problems| Findings {
-            counts: count(&problems, named_per_kind_max),
-            work: meter.measure(&mut scan),
-            bytes_held: scan.bytes_held() + meter.bytes_held(),
+            named: Series { counts: count(&problems, NAMED_PER_KIND_MAX), work: named.measure(&mut scan) },
+            anonymous: Series { counts: count(&problems, 0), work: anonymous.measure(&mut scan) },
+            bytes_held: scan.bytes_held() + named.bytes_held() + anonymous.bytes_held(),
             is_reading: scan.is_reading(),
         });
         let _ = request.send(findings.map_err(io::Error::other));

@@ -6,8 +6,9 @@ use std::path::Path;
 
 use crate::child::watchdog;
 use crate::command_line::is_help;
+use crate::completion;
 use crate::conventions::Invocation;
-use crate::{completion, serve};
+use crate::settings::line;
 
 /// The shells that a container's command may name.
 const SHELLS: [&str; 4] = ["sh", "bash", "ash", "dash"];
@@ -56,7 +57,7 @@ pub fn select(words: Vec<OsString>) -> Program {
             }
             completion::REQUEST => Program::Complete(after_command()),
             "dev" if !words.iter().any(|word| is_help(word)) => Program::Dev(after_command()),
-            _ if serve::is_flag(first) => Program::Server(after_program()),
+            _ if line::is_flag(first) => Program::Server(after_program()),
             _ if is_shell(first) => Program::MissingShell,
             _ => Program::Command(words),
         },

@@ -5,9 +5,7 @@
 
 #[path = "../../../crates/cli/src/conventions.rs"]
 pub mod conventions;
-#[path = "../../../crates/cli/src/serve/line.rs"]
-pub mod line;
-#[path = "../../../crates/cli/src/serve/settings/mod.rs"]
+#[path = "../../../crates/cli/src/settings/mod.rs"]
 pub mod settings;
 #[path = "../../../crates/cli/src/units.rs"]
 pub mod units;

@@ -5,7 +5,7 @@ use std::io::Write as _;
 use folkmoot_server::config::ServiceUrl;
 use serde_json::Value;
 
-use crate::cli::line::{Request, parse};
+use crate::cli::settings::line::{Request, parse};
 use crate::cli::settings::{ResolvedConfig, Setting, SettingValue, choose};
 
 /// Checks that values produce the same configuration whether they are passed as flags, as environment variables or in a
@@ -13,8 +13,8 @@ use crate::cli::settings::{ResolvedConfig, Setting, SettingValue, choose};
 pub fn flags(data: &[u8]) {
     let text = String::from_utf8_lossy(data);
     let Ok(Request::Serve(mut flags)) = parse(text.split('\n').map(Into::into)) else { return };
-    // Drop `--config-file`, so that fuzzed input cannot make the parser read arbitrary files.
-    flags.retain(|given| given.setting.flag != "config-file");
+    // Drop these, so that fuzzed input cannot make the parser read arbitrary files.
+    flags.retain(|given| !["config-file", "cluster-file"].contains(&given.setting.flag));
     let expected = match choose(flags.clone(), Vec::new()) {
         Ok(chosen) => checked(chosen),
         Err(error) => return assert!(flags.iter().any(|given| error.contains(&given.source)), "{error}"),

@@ -4,6 +4,7 @@ use clap::{Parser, Subcommand};
 
 use crate::agent::{AgentArgs, DevArgs};
 use crate::commands::ClientCommand;
+use crate::commands::cluster::ClusterArgs;
 use crate::commands::contexts::ContextArgs;
 use crate::commands::local::VersionArgs;
 use crate::commands::login::{LoginArgs, LogoutArgs};
@@ -58,6 +59,7 @@ pub enum Command {
     Console(ConsoleArgs),
     #[command(flatten)]
     Client(Box<ClientCommand>),
+    Cluster(ClusterArgs),
     Login(LoginArgs),
     Logout(LogoutArgs),
     Context(ContextArgs),

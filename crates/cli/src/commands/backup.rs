@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use clap::{Arg, Args, Subcommand};
 use folkmoot_server::backup::{BackupError, History, Object, Plan, Range, Replay, Repository, Target};
+use folkmoot_server::config::Secret;
 use folkmoot_server::{Config, RECOVERY_REVISION_BUMP, RestoreChanges, Restored};
 use serde_json::{Value, json};
 
@@ -14,6 +15,7 @@ use crate::context::Context;
 use crate::failure::{Failure, Result};
 use crate::output::{Printer, list, note, plain};
 use crate::progress::Progress;
+use crate::settings::cluster_file::ClusterFile;
 
 /// Maximum number of problems in the error of `verify`. A wrong key fails every object.
 const PROBLEMS_MAX: usize = 10;
@@ -46,13 +48,17 @@ Examples:
     #[command(after_help = "\
 Examples:
   folkmoot backup verify file:///var/backups/folkmoot
-  folkmoot backup verify s3://backups/folkmoot --backup-key-file backup.key")]
+  folkmoot backup verify s3://backups/folkmoot --backup-key-file backup.key
+  folkmoot backup verify s3://backups/folkmoot --cluster-file cluster.yaml")]
     Verify {
         /// Destination, or one history or file in it
         url: String,
         /// Key of encrypted backups; may be repeated
         #[arg(long, value_name = "FILE")]
         backup_key_file: Vec<PathBuf>,
+        /// Cluster file that has the keys
+        #[arg(long, value_name = "FILE")]
+        cluster_file: Option<PathBuf>,
     },
     /// Create the data directory of a new member from the backups at a destination
     ///
@@ -67,6 +73,7 @@ Examples:
 Examples:
   folkmoot backup restore s3://backups/folkmoot --data-dir /var/lib/folkmoot
   folkmoot backup restore s3://backups/folkmoot --at '2026-12-24 17:59'
+  folkmoot backup restore s3://backups/folkmoot --cluster-file cluster.yaml
   folkmoot backup restore file:///var/backups/folkmoot --rev 4100")]
     Restore(Box<RestoreArgs>),
 }
@@ -129,7 +136,7 @@ impl PointArgs {
         };
 
         off_runtime(|| {
-            let repository = Repository::new(&url, &self.backup_key_file)?;
+            let repository = Repository::new(&url, &self.backup_key_file)?.with_keys(&config.backups.keys);
             let mut plan = repository.plan(target.unwrap_or(Target::Newest))?;
             if !self.undo_revocations && !changes.drop_auth {
                 plan.apply_later_revocations()?;
@@ -224,8 +231,13 @@ impl BackupArgs {
             BackupCommand::Restore(args) => restore(context, *args),
             BackupCommand::Now => now(context).await,
             BackupCommand::List { url } => print_histories(context, &url),
-            BackupCommand::Verify { url, backup_key_file } => {
-                let (count, bytes) = off_runtime(|| verify(&open(&url, &backup_key_file)?))?;
+            BackupCommand::Verify { url, backup_key_file, cluster_file } => {
+                let file =
+                    cluster_file.as_deref().map(ClusterFile::read).transpose().map_err(Failure::new)?;
+                let keys = Vec::from_iter(
+                    file.into_iter().flat_map(|file| file.secrets.backup_keys).map(Secret::new),
+                );
+                let (count, bytes) = off_runtime(|| verify(&open(&url, &backup_key_file)?.with_keys(&keys)))?;
                 context.printer.print(
                     || plain::lines([format!("valid: {count} objects, {}", plain::size(bytes))]),
                     || json!({ "objects": count, "bytes": bytes }),

@@ -5,9 +5,11 @@ use folkmoot_proto::etcdserverpb::{
     Member, MemberAddRequest, MemberListRequest, MemberPromoteRequest, MemberRemoveRequest,
     MemberUpdateRequest, ResponseHeader,
 };
-use folkmoot_text::shell_word;
+use futures_util::FutureExt as _;
+use futures_util::future::select_ok;
 
 use super::kv::Consistency;
+use super::member_start::{PeerCertificates, start_lines};
 use crate::client::split_endpoints;
 use crate::context::Context;
 use crate::conventions::conventions;
@@ -42,7 +44,7 @@ Examples:
     /// Add a member, and print the command that starts it
     ///
     /// A voter counts towards the quorum at once, even before it has started: add the member as a learner,
-    /// and promote it when it has caught up.
+    /// and promote it when it has caught up. With a cluster file, `folkmoot cluster add` does all of this.
     #[command(after_help = "\
 Examples:
   folkmoot member add m4 --peer-urls http://10.0.0.4:2380 --learner
@@ -119,7 +121,14 @@ impl MemberArgs {
                     reject_used_name(&name, &known)?;
                 }
 
+                let certificates = peer_certificates(context).await;
                 let peer_urls = split_endpoints(&peer_urls);
+                let is_plain = |url: &String| url.starts_with("http://");
+                if certificates == PeerCertificates::ClusterFile && peer_urls.iter().any(is_plain) {
+                    return Err(Failure::new(
+                        "the members of this cluster use TLS: write https in --peer-urls, or use `folkmoot cluster add`",
+                    ));
+                }
                 let request =
                     MemberAddRequest { peer_urls, is_learner: learner || observer, is_observer: observer };
                 let response = cluster.member_add(request).await?;
@@ -131,7 +140,15 @@ impl MemberArgs {
                 }
 
                 context.printer.print(
-                    || plain::lines(how_to_start(&name, &added, &response.members, response.header.as_ref())),
+                    || {
+                        plain::lines(how_to_start(
+                            &name,
+                            &added,
+                            &response.members,
+                            response.header.as_ref(),
+                            certificates,
+                        ))
+                    },
                     || document(context, response.header.as_ref(), Some(&added), &response.members),
                 )
             }
@@ -150,6 +167,20 @@ impl MemberArgs {
             }
         }
     }
+}
+
+/// Asks the members where their certificates come from. Only the printed command depends on it, so errors don't count.
+async fn peer_certificates(context: &Context) -> PeerCertificates {
+    if !conventions().prints_start_command {
+        return PeerCertificates::Files;
+    }
+
+    let ask = |endpoint| async move {
+        let status = context.member(endpoint).await?.messages().status_with_real_version(endpoint).await?;
+        Ok::<_, Failure>(PeerCertificates::of(&status.diagnostics.unwrap_or_default()))
+    };
+    let requests = context.connect.endpoints.iter().map(|endpoint| ask(endpoint.as_str()).boxed_local());
+    select_ok(requests).await.map_or(PeerCertificates::Files, |(certificates, _)| certificates)
 }
 
 fn row(member: &Member) -> [String; 6] {
@@ -214,6 +245,7 @@ fn how_to_start(
     added: &Member,
     members: &[Member],
     header: Option<&ResponseHeader>,
+    certificates: PeerCertificates,
 ) -> Vec<String> {
     let all = members.iter().flat_map(|member| {
         let name = if member.id == added.id { name } else { &member.name };
@@ -225,17 +257,12 @@ fn how_to_start(
     let change = if added.is_learner { "added as learner to" } else { "added to" };
     let mut lines = vec![change_line(added.id, change, header)];
     if conventions().prints_start_command {
-        lines.extend([
-            String::new(),
-            "Start it with an empty data directory, and with its own client URLs:".to_owned(),
-            format!(
-                "  folkmoot serve --name {name} --initial-advertise-peer-urls {urls} --listen-peer-urls {urls} \
-                 --initial-cluster {all} --initial-cluster-state existing",
-                name = shell_word(name),
-                urls = shell_word(&urls),
-                all = shell_word(&all),
-            ),
-        ]);
+        lines.push(String::new());
+        lines.extend(start_lines(name, &added.peer_urls, &all, certificates));
+        // The other advice would override the file's settings.
+        if certificates == PeerCertificates::ClusterFile {
+            return lines;
+        }
         if let [first, second] = members {
             let founder = if first.id == added.id { second } else { first };
             lines.extend([
@@ -278,7 +305,7 @@ mod tests {
             ..Member::default()
         };
         let members = [member(1, "m1", "http://a:1"), member(2, "", "http://b:2")];
-        let lines = how_to_start("m2", &members[1], &members, None);
+        let lines = how_to_start("m2", &members[1], &members, None, PeerCertificates::Files);
         assert!(lines[0].starts_with("Member                2 added to cluster"), "{lines:?}");
         assert!(lines[3].contains("--initial-cluster 'm1=http://a:1,m2=http://b:2' "), "{lines:?}");
         assert!(lines[5].contains("start m1 with --initial-cluster-state existing"), "{lines:?}");

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use clap::{Args, Subcommand, ValueEnum};
 use folkmoot_proto::etcdserverpb::SnapshotResponse;
 use folkmoot_server::backup::Provenance;
-use folkmoot_server::config::Config;
+use folkmoot_server::config::{Config, DEFAULT_CLUSTER_TOKEN};
 use folkmoot_server::{RECOVERY_REVISION_BUMP, RestoreChanges, Restored, Source};
 use futures_util::{Stream, TryStreamExt as _};
 use serde_json::json as value;
@@ -131,6 +131,9 @@ pub(super) struct TargetArgs {
     /// Storage engine of the new member: rocksdb, btree or memory (experimental) [default: rocksdb]
     #[arg(long, value_name = "ENGINE")]
     storage_engine: Option<folkmoot_server::EngineKind>,
+    /// Cluster file, which supplies the members, the backup keys and the defaults of these options
+    #[arg(long, value_name = "FILE")]
+    cluster_file: Option<String>,
     /// Name of the new member
     #[arg(long, default_value = "default")]
     name: String,
@@ -271,7 +274,10 @@ fn source_document(provenance: &Provenance) -> serde_json::Value {
 impl TargetArgs {
     /// Returns whether the flags describe a member to create, by its directory, name or cluster.
     pub fn names_a_member(&self) -> bool {
-        self.data_dir.is_some() || self.name != "default" || !self.initial_cluster.is_empty()
+        self.data_dir.is_some()
+            || self.cluster_file.is_some()
+            || self.name != "default"
+            || !self.initial_cluster.is_empty()
     }
 
     /// Returns the changes that a restore makes to the data. `default_bump` applies unless a flag or the name of this
@@ -298,7 +304,26 @@ impl TargetArgs {
     }
 
     /// Returns the configuration of the member to create.
-    pub fn config(&self) -> Config {
+    pub fn config(&self) -> Result<Config> {
+        let Some(path) = &self.cluster_file else { return Ok(self.config_of_flags()) };
+
+        let text_of = |path: &Option<PathBuf>| path.as_ref().map(|path| path.display().to_string());
+        let unless = |value: &str, default: &str| (value != default).then(|| value.to_owned());
+        let flags = [
+            ("cluster-file", Some(path.clone())),
+            ("name", unless(&self.name, "default")),
+            ("data-dir", text_of(&self.data_dir)),
+            ("wal-dir", text_of(&self.wal_dir)),
+            ("storage-engine", self.storage_engine.map(|engine| engine.name().to_owned())),
+            ("initial-advertise-peer-urls", unless(&self.initial_advertise_peer_urls.join(","), "")),
+            ("initial-cluster", unless(&self.initial_cluster, "")),
+            ("initial-cluster-token", unless(&self.initial_cluster_token, DEFAULT_CLUSTER_TOKEN)),
+        ];
+        crate::settings::config_of(flags.into_iter().filter_map(|(flag, value)| Some((flag, value?))))
+            .map_err(Failure::new)
+    }
+
+    fn config_of_flags(&self) -> Config {
         Config {
             name: self.name.clone(),
             storage_engine: self.storage_engine,
@@ -315,7 +340,7 @@ impl TargetArgs {
     pub fn open(&self, file: &Path) -> Result<Source> {
         reject_url(file)?;
         let source =
-            Source::open(file, &self.config().data_dir).map_err(|error| Failure::new(error.to_string()))?;
+            Source::open(file, &self.config()?.data_dir).map_err(|error| Failure::new(error.to_string()))?;
 
         let has_etcd_format = source.header.is_none();
         if has_etcd_format && !source.has_digest && !self.skip_hash_check {
@@ -327,7 +352,7 @@ impl TargetArgs {
 }
 
 pub(super) fn restore(context: &Context, args: RestoreArgs) -> Result<()> {
-    let config = args.target.config();
+    let config = args.target.config()?;
     let changes = args.target.changes(RECOVERY_REVISION_BUMP)?;
 
     let progress = Progress::of_path("Restoring", &config.data_dir);

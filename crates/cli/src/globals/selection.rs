@@ -234,7 +234,10 @@ pub fn named_context(connect: &ConnectOptions, environment: Option<String>) -> R
         environment,
         requires_tls: connect.tls.is_some(),
         skips_tls_verify: tls.skip_verify,
-        cacert: stored(tls.authorities)?,
+        cacert: match tls.authorities.as_deref().and_then(Path::to_str) {
+            Some(inline) if inline.starts_with(folkmoot_tls::INLINE_PREFIX) => Some(inline.to_owned()),
+            _ => stored(tls.authorities)?,
+        },
         cert: stored(cert)?,
         key: stored(key)?,
         user,

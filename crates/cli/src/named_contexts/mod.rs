@@ -187,7 +187,7 @@ impl ContextsFile {
         }
     }
 
-    fn folder(&self) -> &Path {
+    pub fn folder(&self) -> &Path {
         self.0.parent().unwrap_or(&self.0)
     }
 

@@ -20,18 +20,16 @@ use folkmoot_text::shell_word;
 use crate::conventions::conventions;
 use crate::failure::{EXIT_FAILURE, Failure, Result};
 use crate::os;
+use crate::settings::line::{self, Request};
+use crate::settings::{
+    self, CLUSTER_FILE, ResolvedConfig, SETTINGS, Setting, SettingValue, check_file, choose,
+};
 
 mod container;
 mod discovery;
 mod free_ports;
-mod line;
-mod settings;
-
-pub use line::is_flag;
 
 use container::Start;
-use line::Request;
-use settings::{ResolvedConfig, SETTINGS, Setting, SettingValue, check_file, choose};
 
 const EXAMPLES: &str = "\
 Each flag is also read from the environment: --data-dir from ETCD_DATA_DIR or
@@ -42,6 +40,8 @@ etcd's.
 Examples:
   On 127.0.0.1:2379, with the data in default.folkmoot:
     folkmoot serve
+  As a member of a secure cluster, from folkmoot cluster init:
+    folkmoot serve --cluster-file cluster.yaml
   For clients on other machines:
     folkmoot serve --data-dir /var/lib/folkmoot \\
       --listen-client-urls http://0.0.0.0:2379 \\
@@ -123,8 +123,9 @@ pub fn run(words: Vec<OsString>, companion: Option<Companion>) -> Result<()> {
     // variable or configuration file is not.
     check_flags(&flags)?;
 
-    let Start { chosen, user } =
+    let Start { mut chosen, user } =
         container::resolve(flags, env::vars_os()).map_err(|reason| refused(&reason))?;
+    settings::add_audit_log(&mut chosen);
     // Switch first, so that log files belong to the user who will rotate them.
     let switched = user.map_or(Ok(()), os::drop_root);
     log::init(&chosen.config).map_err(|reason| refused(&reason))?;
@@ -157,7 +158,7 @@ pub fn is_set(flag: &str, words: &[OsString]) -> bool {
 
 /// Returns a usage error if the flags are invalid, regardless of the environment and the configuration file.
 fn check_flags(flags: &[SettingValue]) -> Result<()> {
-    let is_no_file = |given: &&SettingValue| given.setting.flag != "config-file";
+    let is_no_file = |given: &&SettingValue| !["config-file", CLUSTER_FILE].contains(&given.setting.flag);
     let flags = flags.iter().filter(is_no_file).cloned().collect();
     choose(flags, Vec::new()).map(drop).map_err(Failure::usage)
 }
@@ -329,6 +330,8 @@ fn greeting(url: &str, config: &Config, program: &Path) -> String {
     let url = url.replace("://0.0.0.0:", "://127.0.0.1:").replace("://[::]:", "://[::1]:");
     let address = url.strip_prefix("http://").unwrap_or(&url);
     let options = match address {
+        // The saved context has the rest.
+        _ if config.cluster_file.is_some() => String::new(),
         "localhost:2379" | "127.0.0.1:2379" => String::new(),
         _ => format!("--endpoints {} {}", shell_word(address), certificate_options(address, config)),
     };

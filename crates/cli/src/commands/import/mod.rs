@@ -100,7 +100,7 @@ impl ImportArgs {
             return Box::pin(self.consul.run(context, address)).await;
         }
 
-        let config = self.target.config();
+        let config = self.target.config()?;
         let default_bump = 0;
         let changes = self.target.changes(default_bump)?;
         if self.skip_existing && folkmoot_server::DataDir::has_data(&config.data_dir).map_err(failed)? {
@@ -119,6 +119,9 @@ impl ImportArgs {
         print_restored(context, "Imported into", &config, &restored)?;
 
         let mut flags = format!("--name {} --data-dir {}", config.name, config.data_dir.display());
+        if let Some(file) = &config.cluster_file {
+            flags += &format!(" --cluster-file {}", file.path.display());
+        }
         if let Some(dir) = &config.wal_dir {
             flags += &format!(" --wal-dir {}", dir.display());
         }

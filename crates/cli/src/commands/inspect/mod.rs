@@ -179,10 +179,9 @@ fn deadline_at(context: &Context, share: f64) -> Instant {
 /// Returns the first authority in `--cacert` to expire; `None` without that flag. The members cannot always report it:
 /// one that verifies no clients has no copy of the authority that has signed its certificate.
 fn own_authority(context: &Context) -> std::result::Result<Option<CertificateExpiry>, String> {
-    let Some(path) = context.connect.tls.as_ref().and_then(|tls| tls.authorities.as_ref()) else {
-        return Ok(None);
-    };
-    let expiry = Expiry::of_authorities(path).map_err(|error| error.to_string())?;
+    let Some(tls) = &context.connect.tls else { return Ok(None) };
+    let content = tls.read_authorities().map_err(|error| error.to_string())?;
+    let expiry = content.and_then(|content| Expiry::of_authorities(&content));
     Ok(expiry.map(|Expiry { subject, time_seconds }| CertificateExpiry { subject, time_seconds }))
 }
 

@@ -9,8 +9,8 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use self::volumes::Volumes;
-use super::settings::{ResolvedConfig, Setting, SettingValue, VARIABLE_PREFIXES, choose};
 use crate::conventions::conventions;
+use crate::settings::{ResolvedConfig, Setting, SettingValue, VARIABLE_PREFIXES, choose, names_cluster_file};
 
 mod names;
 mod protection;
@@ -180,6 +180,12 @@ fn choose_protected(
 fn add_defaults(image: Image, root: &Path, variables: &Variables, flags: &mut Vec<SettingValue>) {
     // Anything else stays on localhost, which may be its only protection on the host's network.
     let is_public = image == Image::Bitnami || (image == Image::Folkmoot && flags.is_empty());
+    // A cluster file has addresses of its own, with TLS.
+    let from_flags = flags.iter().map(|flag| (flag.setting, &flag.value));
+    let from_variables = settings_in(variables).map(|(name, setting)| (setting, &variables[name]));
+    let has_cluster_file =
+        from_flags.chain(from_variables).any(|(setting, value)| names_cluster_file(setting, value));
+
     let mut given: Vec<&str> = flags.iter().map(|flag| flag.setting.flag).collect();
     given.extend(settings_in(variables).map(|(_, setting)| setting.flag));
 
@@ -189,7 +195,7 @@ fn add_defaults(image: Image, root: &Path, variables: &Variables, flags: &mut Ve
             flags.push(SettingValue { source: format!("--{flag}"), setting, value: value.to_owned() });
         }
     };
-    if is_public {
+    if is_public && !has_cluster_file {
         for (flag, url) in CLIENT_URLS {
             add(flag, url);
         }

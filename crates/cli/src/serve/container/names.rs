@@ -4,7 +4,7 @@ use similar::{Algorithm, capture_diff_slices, diff_ratio};
 
 use super::is_yes;
 use super::protection::ALLOW_OPEN;
-use crate::serve::settings::SETTINGS;
+use crate::settings::SETTINGS;
 
 // Each list has parts of names. An underscore also matches the start or the end of a name.
 const LOGIN_PARTS: &str = "_PASS PASS_ PASSW PASW PSW PWD PW_ SECRET _CRED AUTH_ AUTHE AUTHN AUTHZ AUTHORI LOGIN RBAC _ACL JWT ANONYM";

@@ -7,7 +7,7 @@ use folkmoot_server::config::{Config, Password, Secret, ServiceUrl};
 use super::names::{self, Protection};
 use super::volumes::has_member;
 use super::{Variables, has_prefix, is_yes};
-use crate::serve::settings::{ResolvedConfig, SETTINGS, Setting, SettingValue, VARIABLE_PREFIXES};
+use crate::settings::{ResolvedConfig, SETTINGS, Setting, SettingValue, VARIABLE_PREFIXES};
 
 /// Bitnami's permission to start without a password.
 pub const ALLOW_OPEN: &str = "ALLOW_NONE_AUTHENTICATION";
@@ -75,14 +75,16 @@ impl Login {
         let empty_setting = empty_setting.or(self.empty_auth_file_variable);
         let is_mentioned = self.has_password_variable || empty_setting.is_some();
 
-        let has_login = self.root_password.is_some() || chosen.config.auth_file.is_some();
+        // The variable overrides the password of a cluster file.
+        let root_password = self.root_password.or(chosen.config.root_password.take());
+        let has_login = root_password.is_some() || chosen.config.auth_file.is_some();
         if !has_login && !self.allows_open.unwrap_or(!is_mentioned) {
             let setting = empty_setting.as_deref().unwrap_or("ETCD_ROOT_PASSWORD");
             return Err(format!(
                 "{setting} is empty or not set: set it, or allow anyone to connect with {ALLOW_OPEN}=yes"
             ));
         }
-        chosen.config.root_password = self.root_password;
+        chosen.config.root_password = root_password;
         Ok(())
     }
 }

@@ -364,7 +364,7 @@ fn an_import_on_another_volume_is_not_ignored() {
 
 #[test]
 fn a_tls_flag_without_a_tls_listener_is_refused_in_the_image_and_on_a_host() {
-    use crate::serve::settings::SETTINGS;
+    use crate::settings::SETTINGS;
 
     let container = Container::with_volume("data");
     let restricts = |flag: &&str| {
@@ -408,4 +408,17 @@ fn a_plain_listener_does_not_bypass_the_check_of_certificates() {
             assert_eq!(reason.contains("does not guard"), is_refused, "{auth} {plain}: {reason}");
         }
     }
+}
+
+#[test]
+fn the_image_keeps_the_addresses_of_a_cluster_file() {
+    let container = Container::with_volume("data");
+    container.write("cluster.yaml", include_str!("../../settings/cluster_file/format-1.yaml"));
+
+    for login in ["", "ETCD_ROOT_PASSWORD=secret"] {
+        let variables = format!("FOLKMOOT_CLUSTER_FILE=~/cluster.yaml FOLKMOOT_NAME=m1 {login}");
+        assert_eq!(container.start(&variables).unwrap().listen_client_urls, ["https://10.0.0.1:2379"]);
+    }
+    let without_file = container.start("FOLKMOOT_CLUSTER_FILE=-~/missing.yaml").unwrap();
+    assert_eq!(without_file.listen_client_urls, ["http://0.0.0.0:2379"]);
 }

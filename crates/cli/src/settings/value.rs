@@ -107,6 +107,26 @@ pub fn urls_into(target: &mut Vec<String>, text: &str) -> Outcome {
     target.iter().try_for_each(|url| ServiceUrl::parse(url).map(drop).map_err(|error| error.to_string()))
 }
 
+/// Splits a comma-separated list of host names and IP addresses. A name may begin with `*.`.
+pub fn hosts_into(target: &mut Vec<String>, text: &str) -> Outcome {
+    list_into(target, text)?;
+    let is_host = |host: &String| super::cluster_file::parse_host(host.trim_start_matches("*.")).is_some();
+    if target.iter().all(is_host) {
+        Ok(())
+    } else {
+        Err("expected host names or IP addresses, without ports".into())
+    }
+}
+
+/// Sets the validity of a certificate.
+pub fn lifetime_into(target: &mut Duration, text: &str) -> Outcome {
+    // A certificate has its times in whole seconds, and Apple's systems refuse a longer validity.
+    const ALLOWED: std::ops::RangeInclusive<Duration> =
+        Duration::from_secs(3)..=Duration::from_secs(800 * 86_400);
+    duration_into(target, text)?;
+    if ALLOWED.contains(target) { Ok(()) } else { Err("expected 3s to 800d".into()) }
+}
+
 /// Accepts only these values.
 pub fn only(allowed: &[&str], text: &str) -> Outcome {
     if allowed.contains(&text) {

@@ -2,7 +2,10 @@
 //! configuration file, the help text and `docs/reference/server-settings.md`.
 
 mod chosen;
+mod cluster_defaults;
+pub mod cluster_file;
 mod file;
+pub mod line;
 #[cfg(test)]
 mod page;
 mod table;
@@ -13,7 +16,8 @@ mod value;
 use clap::{Arg, ArgAction};
 use folkmoot_server::config::Config;
 
-pub use chosen::{ResolvedConfig, SettingValue, check_file, choose};
+pub use chosen::{ResolvedConfig, SettingValue, check_file, choose, config_of};
+pub use cluster_defaults::{CLUSTER_FILE, add_audit_log, names_cluster_file};
 pub use table::SETTINGS;
 
 /// The result of applying a value. The error gives only the reason; the caller adds the value and the setting's name.

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use folkmoot_server::config::{Gate, LogLevel};
 
+use super::line::{Request, parse};
 use super::*;
-use crate::serve::line::{Request, parse};
 
-#[path = "../../../tests/cli/start_lines/table.rs"]
+#[path = "../../tests/cli/start_lines/table.rs"]
 mod start_lines;
 
 use start_lines::{START_LINES, fill};
@@ -371,7 +371,7 @@ fn common_etcd_command_lines_give_the_expected_settings() {
 #[test]
 fn each_key_of_each_etcd_version_is_known_and_may_be_empty() {
     let defaults = format!("{:?}", Config::default());
-    for path in include_str!("../../../../../testing/compat/etcd-file-keys.txt").lines().chain(["frob"]) {
+    for path in include_str!("../../../../testing/compat/etcd-file-keys.txt").lines().chain(["frob"]) {
         let with = |value: &str| from_file(&format!("{}: {value}\n", path.replace('.', ":\n  ")));
         let is_section = SETTINGS.iter().any(|setting| setting.path().starts_with(&format!("{path}.")));
         for empty in ["", "~", "null", "# none", if is_section { "{}" } else { "''" }] {

@@ -5,7 +5,7 @@
 
 use std::ffi::OsString;
 
-use super::settings::{Setting, SettingValue};
+use super::{Setting, SettingValue};
 use crate::failure::{Failure, Result};
 
 /// The action that a command line selects.

@@ -5,6 +5,8 @@ use std::path::Path;
 
 use folkmoot_server::config::{Config, REQUEST_BYTES_MAX, parse_duration};
 
+use super::cluster_defaults::{self, CLUSTER_FILE};
+use super::cluster_file::ClusterFile;
 use super::value::without_unit;
 use super::{EXPERIMENTAL, SETTINGS, Setting, VARIABLE_PREFIXES, file};
 use crate::conventions::conventions;
@@ -13,6 +15,9 @@ use crate::globals::is_client_variable;
 /// Environment variables used by etcd's tooling. They are not server settings, and are ignored without a warning.
 const IGNORED_VARIABLES: [&str; 3] = ["ETCD_UNSUPPORTED_ARCH", "ETCD_VERIFY", "ETCD_VERSION"];
 const CONFIG_FILE: &str = "config-file";
+
+/// The value of each setting that has one, by flag.
+pub(super) type Chosen = HashMap<&'static str, SettingValue>;
 
 /// A value and its origin.
 #[derive(Clone, Debug)]
@@ -43,7 +48,7 @@ pub struct ResolvedConfig {
     /// Environment variables that begin with `ETCD_` or `FOLKMOOT_` but match no setting, in alphabetical order.
     pub unknown_variables: Vec<String>,
     /// The values that `config` was built from, by flag.
-    values: HashMap<&'static str, SettingValue>,
+    values: Chosen,
 }
 
 impl ResolvedConfig {
@@ -62,17 +67,37 @@ pub fn choose(
     flags: Vec<SettingValue>,
     environment: Vec<(String, String)>,
 ) -> Result<ResolvedConfig, String> {
-    let (variables, unknown_variables) = read_variables(environment);
+    let (mut variables, unknown_variables) = read_variables(environment);
+    if flags.iter().any(|given| given.setting.flag == CLUSTER_FILE) {
+        variables.retain(|given| !cluster_defaults::is_optional_file(given));
+    }
 
     // The last `--config-file` wins. As in etcd, it takes precedence over its environment variable.
     let is_file = |given: &&SettingValue| given.setting.flag == CONFIG_FILE && !given.value.is_empty();
     if let Some(file) = flags.iter().rev().chain(&variables).find(is_file) {
         let chosen = read_file(Path::new(&file.value))?;
+        let names_file =
+            |given: &SettingValue| cluster_defaults::names_cluster_file(given.setting, &given.value);
+        if chosen.config.cluster_file.is_none() && flags.iter().chain(&variables).any(names_file) {
+            let reason = "--cluster-file has no effect beside a configuration file: move the settings into the \
+                          cluster file, or set cluster-file in the configuration file";
+            return Err(reason.into());
+        }
         return Ok(ResolvedConfig { file: Some(file.value.clone()), unknown_variables, ..chosen });
     }
 
     let chosen = apply(flags.into_iter().chain(variables).collect())?;
     Ok(ResolvedConfig { unknown_variables, ..chosen })
+}
+
+/// Returns the configuration of a member with these flags, without their dashes, and with no variables.
+pub fn config_of(flags: impl IntoIterator<Item = (&'static str, String)>) -> Result<Config, String> {
+    let given = |(flag, value)| SettingValue {
+        source: format!("--{flag}"),
+        setting: Setting::find(flag).expect("is in the table"),
+        value,
+    };
+    apply(flags.into_iter().map(given).collect()).map(|chosen| chosen.config)
 }
 
 fn read_file(path: &Path) -> Result<ResolvedConfig, String> {
@@ -111,16 +136,40 @@ fn read_variables(environment: Vec<(String, String)>) -> (Vec<SettingValue>, Vec
     (variables, unknown)
 }
 
-/// Builds the configuration from the defaults and `values`, which are applied in the order of [`SETTINGS`].
+/// Builds the configuration from the defaults and `values`, and from the cluster file if they name one.
 fn apply(values: Vec<SettingValue>) -> Result<ResolvedConfig, String> {
-    let mut chosen: HashMap<&str, SettingValue> = HashMap::new();
+    let mut chosen = by_flag(values)?;
+    let given = chosen.get(CLUSTER_FILE).map(|given| given.value.clone()).unwrap_or_default();
+    let Some(path) = cluster_defaults::path_in(&given) else { return build(chosen) };
+
+    let file = ClusterFile::read(path)?;
+    cluster_defaults::add(&file, &mut chosen)?;
+    let mut resolved = build(chosen)?;
+    cluster_defaults::add_secrets(&file, path, &mut resolved.config);
+    resolved
+        .warnings
+        .extend(cluster_defaults::mode_warning(path).map(|text| ("--cluster-file".into(), text)));
+    Ok(resolved)
+}
+
+/// Fails if one of `values` is invalid by itself.
+pub(super) fn check_values(values: Vec<SettingValue>) -> Result<(), String> {
+    build(by_flag(values)?).map(drop)
+}
+
+fn by_flag(values: Vec<SettingValue>) -> Result<Chosen, String> {
+    let mut chosen = Chosen::new();
     for given in values {
         if let Some(other) = chosen.get(given.setting.flag) {
             check_repetition(other, &given)?;
         }
         chosen.insert(given.setting.flag, given);
     }
+    Ok(chosen)
+}
 
+/// Applies the values in the order of [`SETTINGS`].
+fn build(chosen: Chosen) -> Result<ResolvedConfig, String> {
     let mut config = Config::default();
     let mut warnings = Vec::new();
     for given in SETTINGS.iter().filter_map(|setting| chosen.get(setting.flag)) {

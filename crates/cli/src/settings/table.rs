@@ -14,8 +14,8 @@ use folkmoot_server::config::{Gate, LogRotation, Quota};
 
 use super::value::{
     any_duration, any_number, any_switch, any_text, debug_level, duration_into, former_ca_file, former_gate,
-    limit_into, list_into, log_format, log_level, none, number_into, only, path_into, seconds_into,
-    switch_into, text_into, time_above_zero_into, urls_into,
+    hosts_into, lifetime_into, limit_into, list_into, log_format, log_level, none, number_into, only,
+    path_into, seconds_into, switch_into, text_into, time_above_zero_into, urls_into,
 };
 use super::{DURATION, FORMER, SWITCH, Setting};
 
@@ -51,6 +51,8 @@ settings! {
         "config-file" "FILE" "" "Read all settings from this YAML or JSON file, and ignore other flags and variables"
             differs "unknown keys are rejected, and durations may be text such as 10s" =>
             |_, _| Err("a configuration file cannot include another one".into());
+        "cluster-file" "FILE" "" "Take the defaults of all settings from this file of folkmoot cluster init; -FILE may be missing"
+            differs "not in etcd" => any_text;
         "listen-client-urls" "URL,..." "http://localhost:2379" "URLs to listen on for clients; 0.0.0.0 includes IPv6, and port 0 selects a free port" =>
             |config, text| urls_into(&mut config.listen_client_urls, text);
         "listen-client-http-urls" "URL,..." "" "URLs to listen on for HTTP requests only; --listen-client-urls then serve only gRPC" =>
@@ -248,6 +250,10 @@ settings! {
             |config, text| switch_into(&mut config.peer_tls.auto_tls, text);
         "self-signed-cert-validity" "YEARS" "1" "Validity of self-signed certificates, in years" =>
             |config, text| number_into(&mut config.tls_protocol.self_signed_cert_validity, text);
+        "cert-hosts" "HOST,..." "" "More hosts in the certificate that --cluster-file gives a member for its clients, such as a load balancer's"
+            differs "not in etcd" => |config, text| hosts_into(&mut config.cert_hosts, text);
+        "cert-lifetime" DURATION "90d" "Validity of the certificates of --cluster-file; each is renewed after a third of it (experimental)"
+            differs "not in etcd" => |config, text| lifetime_into(&mut config.cert_lifetime, text);
         "cipher-suites" "SUITE,..." "all that are supported" "Cipher suites for TLS 1.2, by their IANA names" differs "weak ones are ignored" =>
             |config, text| list_into(&mut config.tls_protocol.cipher_suites, text);
         "tls-min-version" "TLS1.2|TLS1.3" "TLS1.2" "Oldest version of TLS" =>
@@ -315,6 +321,8 @@ settings! {
             differs "not in etcd" => |config, text| list_into(&mut config.write_prefixes, text);
         "prefix-quotas" "QUOTA,..." "" "Limits on the live keys below prefixes, each as PREFIX:keys=N or PREFIX:bytes=N (experimental)"
             differs "not in etcd" => |config, text| { config.prefix_quotas = Quota::parse_list(text)?; Ok(()) };
+        "service-quotas" "QUOTA,..." "100000 keys, and 1/16 of the quota in bytes" "Limits on the live keys of each service of service add, as [ENVIRONMENT/]SERVICE:keys=N or :bytes=N; * stands for all others (experimental)"
+            differs "not in etcd" => |config, text| { config.service_quotas = Quota::parse_list(text)?; Ok(()) };
     }
     "Monitoring" {
         "listen-metrics-urls" "URL,..." "" "More URLs for /metrics and the health checks" =>
@@ -335,7 +343,7 @@ settings! {
                 };
                 Ok(())
             };
-        "problem-metrics" "off|kinds|subjects" "kinds" "Export the problems of applications; subjects shows their names at /metrics, which has no login"
+        "problem-metrics" "off|kinds|subjects" "kinds" "Export the problems of applications; kinds shows their names only to a scraper with a login, subjects to anyone"
             differs "not in etcd" => |config, text| {
                 config.problem_metrics = match text {
                     "kinds" => ProblemMetrics::Kinds,

@@ -43,6 +43,18 @@ pub fn read(text: &str) -> Result<Vec<SettingValue>, String> {
     Ok(found)
 }
 
+/// Settings with the keys of a configuration file, as a part of another file.
+#[derive(Default)]
+pub struct SettingValues(pub Vec<SettingValue>);
+
+impl<'de> serde::Deserialize<'de> for SettingValues {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let mut found = Vec::new();
+        Section { path: "", found: &mut found, wrong_value: &mut None }.deserialize(deserializer)?;
+        Ok(Self(found))
+    }
+}
+
 /// The root of the file, or a group of keys in it.
 struct Section<'a> {
     path: &'a str,
@@ -80,7 +92,8 @@ impl<'de> Visitor<'de> for Section<'_> {
                 })?;
                 // An empty value counts as unset, as in etcd's sample file. But a template may have lost this one.
                 let value = value.unwrap_or_default();
-                if !value.is_empty() || setting.flag == "auth-file" {
+                // An empty audit log turns off the default of a cluster file.
+                if !value.is_empty() || ["auth-file", "audit-log"].contains(&setting.flag) {
                     self.found.push(SettingValue { source: path, setting, value });
                 }
             } else if path == IGNORED_KEY {

@@ -1,0 +1,257 @@
+//! `cluster`: creates and changes the cluster file.
+
+use std::fs::File;
+use std::io::{self, Write as _};
+use std::path::{Path, PathBuf};
+
+use clap::{Args, Subcommand, ValueEnum};
+use folkmoot_client::{Client, ErrorKind};
+use folkmoot_text::shell_word;
+use serde_json::json;
+
+use crate::client::{ConnectOptions, TlsOptions};
+use crate::failure::{Failure, Result};
+use crate::globals::Globals;
+use crate::named_contexts::ContextsFile;
+use crate::output::{Printer, note, plain};
+use crate::settings::cluster_file::{self, Address, ClusterFile, Editor, Secrets};
+
+mod members;
+mod rotate;
+mod saved_login;
+
+const OWN_PATH: &str = "cluster.yaml";
+/// The path that the systemd unit reads.
+const SYSTEM_PATH: &str = "/etc/folkmoot/cluster.yaml";
+const ROOT: &str = "root";
+
+/// Create a secure cluster, and change its members and keys
+///
+/// One file describes the cluster. Each member starts from a copy of it, with TLS, authentication, an audit log and
+/// compaction, and issues its own certificates. The guide is docs/guides/production.md.
+#[derive(Args)]
+pub struct ClusterArgs {
+    #[command(subcommand)]
+    command: ClusterCommand,
+    /// The cluster file [default: cluster.yaml, or else /etc/folkmoot/cluster.yaml]
+    #[arg(long, global = true, value_name = "FILE")]
+    cluster_file: Option<PathBuf>,
+}
+
+#[derive(Subcommand)]
+enum ClusterCommand {
+    /// Write the file of a new cluster, and save a context for its administrator
+    ///
+    /// The context becomes the current one, and --context names it. No file or context is overwritten.
+    #[command(after_help = "\
+Examples:
+  folkmoot cluster init m1=10.0.0.1 m2=10.0.0.2 m3=10.0.0.3 \\
+    --backup-to s3://backups/folkmoot --context prod
+  folkmoot cluster init m1=store.example.com --no-backups
+  folkmoot serve --cluster-file cluster.yaml       then, on each machine")]
+    Init(InitArgs),
+    /// Save a context that logs in as root, with the password in the file
+    ///
+    /// Run it on a member's machine if you have lost your login. The context becomes the current one.
+    #[command(after_help = "\
+Examples:
+  sudo folkmoot cluster login                      on a member's machine
+  folkmoot cluster login --cluster-file prod.yaml --context prod")]
+    Login,
+    Add(members::AddArgs),
+    Remove(members::RemoveArgs),
+    Rotate(rotate::RotateArgs),
+    /// Print the CA for clients, or the key of the backups
+    #[command(after_help = "\
+Examples:
+  folkmoot cluster export ca > ca.pem
+  folkmoot cluster export ca-variable              a line for shop.env
+  (umask 077; folkmoot cluster export backup-key > backup.key)")]
+    Export {
+        /// What to print
+        what: Exported,
+    },
+}
+
+#[derive(Args)]
+struct InitArgs {
+    /// Each member, with its host name or IP address; HOST:CLIENT_PORT[:PEER_PORT] replaces 2379 and 2380
+    #[arg(required = true, value_name = "NAME=HOST", value_parser = member)]
+    members: Vec<(String, Address)>,
+    /// Destination of the encrypted backups: s3://BUCKET/PREFIX, or file:///DIRECTORY that all members share
+    #[arg(long, value_name = "URL", conflicts_with = "no_backups")]
+    backup_to: Option<String>,
+    /// Take no backups
+    #[arg(long)]
+    no_backups: bool,
+}
+
+#[derive(Clone, Copy, ValueEnum)]
+enum Exported {
+    /// The certificates that clients must trust, as PEM
+    Ca,
+    /// The same as FOLKMOOT_CACERT=...
+    CaVariable,
+    /// The newest key, for --backup-key-file
+    BackupKey,
+}
+
+fn member(text: &str) -> std::result::Result<(String, Address), &'static str> {
+    let (name, address) = text.split_once('=').ok_or("expected NAME=HOST, such as m1=10.0.0.1")?;
+    Ok((name.to_owned(), address.parse()?))
+}
+
+/// What the subcommands share.
+struct Invocation<'a> {
+    path: PathBuf,
+    globals: &'a Globals,
+    printer: Printer,
+}
+
+impl ClusterArgs {
+    pub async fn run(self, globals: &Globals) -> Result<()> {
+        let is_new = matches!(self.command, ClusterCommand::Init(_));
+        let is_on_member = !is_new && !Path::new(OWN_PATH).exists() && Path::new(SYSTEM_PATH).exists();
+        let default = if is_on_member { SYSTEM_PATH } else { OWN_PATH };
+        let path = self.cluster_file.unwrap_or_else(|| default.into());
+        let invocation = Invocation { path, globals, printer: globals.printer()? };
+
+        match self.command {
+            ClusterCommand::Init(args) => args.run(&invocation),
+            ClusterCommand::Login => invocation.log_in().await,
+            ClusterCommand::Add(args) => args.run(&invocation).await,
+            ClusterCommand::Remove(args) => args.run(&invocation).await,
+            ClusterCommand::Rotate(args) => args.run(&invocation).await,
+            ClusterCommand::Export { what } => invocation.export(what),
+        }
+    }
+}
+
+impl InitArgs {
+    fn run(self, invocation: &Invocation<'_>) -> Result<()> {
+        if self.backup_to.is_none() && !self.no_backups {
+            return Err(Failure::usage(
+                "a cluster needs backups: set --backup-to s3://BUCKET/PREFIX or file:///DIRECTORY, or decline them \
+                 with --no-backups",
+            ));
+        }
+        cluster_file::check_members(self.members.iter().map(|(name, address)| (name, address)))
+            .map_err(Failure::usage)?;
+        let voters = self.members.into_iter().collect();
+        let secrets = Secrets::generate().map_err(|error| Failure::new(error.to_string()))?;
+        let (text, file) =
+            cluster_file::new_text(&voters, self.backup_to.as_deref(), &secrets).map_err(Failure::usage)?;
+
+        // The file is created last, under the lock of the contexts, so that a taken name leaves nothing behind.
+        let path = &invocation.path;
+        let name = saved_login::save(&file, invocation.globals.context_name(), || create(path, &text))?;
+
+        let lines = [
+            format!("Cluster file {} written", path.display()),
+            format!("Context {name} is current"),
+            String::new(),
+            format!("Copy the file to each member. The systemd unit reads {SYSTEM_PATH}; without it, run:"),
+            format!("  {}", invocation.serve_command()),
+            "Whoever can read the file controls the cluster. Keep a copy in a safe place: a restore needs it.".into(),
+        ];
+        invocation.printer.print(|| plain::lines(lines), || json!({ "file": path, "context": name }))?;
+        if voters.len() % 2 == 0 {
+            note("An even number of members survives no more failures than one member fewer.");
+        }
+        Ok(())
+    }
+}
+
+/// Creates a file that only its owner can read. It appears only when it is complete.
+fn create(path: &Path, text: &str) -> Result<()> {
+    let write = || -> io::Result<()> {
+        let folder = path.with_file_name(".");
+        let mut draft = tempfile::NamedTempFile::new_in(&folder)?;
+        draft.write_all(text.as_bytes())?;
+        draft.as_file().sync_all()?;
+        draft.persist_noclobber(path)?;
+        File::open(folder)?.sync_all()
+    };
+    write().map_err(|error| {
+        let reason = match error.kind() {
+            io::ErrorKind::AlreadyExists => {
+                "the file exists, and may have the only keys of a cluster".to_owned()
+            }
+            kind => format!("cannot create the cluster file ({kind})"),
+        };
+        Failure::new(format!("{reason}: choose another path with --cluster-file; path={}", path.display()))
+    })
+}
+
+impl Invocation<'_> {
+    fn read(&self) -> Result<ClusterFile> {
+        ClusterFile::read(&self.path).map_err(Failure::new)
+    }
+
+    fn edit(&self) -> Result<Editor> {
+        Editor::open(&self.path).map_err(Failure::new)
+    }
+
+    /// Writes a change, and passes it on to the contexts of this cluster.
+    fn save(&self, editor: Editor) -> Result<()> {
+        let file = editor.save().map_err(Failure::new)?;
+        if let Ok(contexts) = ContextsFile::locate()
+            && let Err(failure) = saved_login::refresh(&contexts, &file)
+        {
+            note(&format!("The context is outdated, run `folkmoot cluster login`: {}", failure.message()));
+        }
+        Ok(())
+    }
+
+    /// Returns the command that starts a member from a copy of the file in its working directory.
+    fn serve_command(&self) -> String {
+        let name = self.path.file_name().unwrap_or_default().to_string_lossy();
+        format!("folkmoot serve --cluster-file {}", shell_word(&name))
+    }
+
+    /// Returns the options that lead to the file's cluster, and to no other, whatever the current context is.
+    fn connection(&self, file: &ClusterFile) -> Result<ConnectOptions> {
+        let of_flags = self.globals.connect(|_| None, |_| Ok(String::new()))?;
+        let authorities = folkmoot_tls::inline_authorities(file.secrets.ca.bundle().as_bytes());
+        Ok(ConnectOptions {
+            endpoints: file.endpoints(),
+            tls: Some(TlsOptions { authorities: Some(authorities.into()), ..TlsOptions::default() }),
+            credentials: Some((ROOT.into(), file.secrets.root_password.clone())),
+            password_origin: None,
+            token: None,
+            ..of_flags
+        })
+    }
+
+    async fn connect(&self, file: &ClusterFile) -> Result<Client> {
+        match self.connection(file)?.try_login().await? {
+            Ok(client) => Ok(client),
+            Err(error) if error.kind() == ErrorKind::AuthFailed => Err(Failure::new(format!(
+                "root has another password than the cluster file: use the current file, or run `folkmoot cluster \
+                 rotate password` and restart a member with the result; path={}",
+                self.path.display()
+            ))),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    async fn log_in(&self) -> Result<()> {
+        let file = self.read()?;
+        self.connect(&file).await?;
+        let name = saved_login::save(&file, self.globals.context_name(), || Ok(()))?;
+        let text = format!("Context {name} is current, and logs in as {ROOT}");
+        self.printer.print(|| plain::lines([text]), || json!({ "context": name }))
+    }
+
+    fn export(&self, what: Exported) -> Result<()> {
+        let Secrets { ca, backup_keys, .. } = self.read()?.secrets;
+        let text = match what {
+            Exported::Ca => ca.bundle().trim_end().to_owned(),
+            Exported::CaVariable => {
+                format!("FOLKMOOT_CACERT={}", folkmoot_tls::inline_authorities(ca.bundle().as_bytes()))
+            }
+            Exported::BackupKey => backup_keys.first().cloned().unwrap_or_default(),
+        };
+        self.printer.print(|| format!("{text}\n").into_bytes(), || json!({ "value": text }))
+    }
+}
