@@ -245,7 +245,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: 'The prefix {{ $labels.prefix }} uses {{ $value | humanizePercentage }} of its quota of {{ $labels.unit }}'
+          summary: '{{ $labels.prefix }} uses {{ $value | humanizePercentage }} of its quota of {{ $labels.unit }}'
           runbook_url: https://github.com/folkmoot/folkmoot/blob/main/docs/reference/alerts.md#folkmootprefixquotanearlyused
       - alert: FolkmootApiTokenExpires
         expr: >-

@@ -39,14 +39,20 @@ auth:
   # More issuers, as in the examples of docs/guides/providers.md. Mount the files that they name with extraVolumes.
   issuers: []
 
+# Each member writes an audit log to its volume, which takes up to 1.3 GiB. The default is true, except without
+# generateSecrets and for an installation that began without it.
+auditLog: null
+
 # More flags of `folkmoot serve`, without the dashes.
 settings:
   auto-compaction-retention: 24h
 
 tls:
-  # mutual: clients need a certificate. server: only members have one. none: no TLS for clients.
+  # server: only members have a certificate. mutual: clients need one, too. none: no TLS for clients.
+  # The default is server. It is mutual without auth.enabled, without generateSecrets, and for an installation that began
+  # with that default.
   # Members always use mutual TLS among themselves, with an authority of their own.
-  clients: mutual
+  clients: ""
   # More DNS names and IP addresses in the certificate that members show to clients.
   hosts: []
   # Certificate revocation lists in PEM, for `clients: mutual`: see docs/guides/chart.md#revoke-a-certificate.
@@ -76,7 +82,7 @@ storage:
   className: ""
 
 backup:
-  # s3://bucket/prefix, or file:///var/backups/folkmoot with `claim`. Empty disables backups.
+  # s3://bucket/prefix, or file:///var/backups/folkmoot with `claim`. A new installation needs one, or `none`.
   to: ""
   interval: 1h
   keep: 24h,7d,4w

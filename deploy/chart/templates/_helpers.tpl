@@ -8,6 +8,40 @@
 {{ include "folkmoot.name" . }}-members.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
 {{- end }}
 
+{{/*
+Which defaults apply: "new" for a first installation, "current" for its later upgrades, and "former" for one from before
+the annotation folkmoot/defaults. Tools that need generateSecrets=false cannot look that up, and keep the former ones.
+*/}}
+{{- define "folkmoot.defaults" -}}
+{{- $name := include "folkmoot.name" . }}
+{{- $result := ternary "new" "former" .Values.generateSecrets }}
+{{- $isMarked := false }}
+{{- range list (lookup "apps/v1" "StatefulSet" .Release.Namespace $name) (lookup "v1" "Secret" .Release.Namespace (print $name "-peer-ca")) }}
+  {{- if . }}
+    {{- $isMarked = or $isMarked (eq "current" (dig "metadata" "annotations" "folkmoot/defaults" "" .)) }}
+    {{- $result = ternary "current" "former" $isMarked }}
+  {{- end }}
+{{- end }}
+{{- $result }}
+{{- end }}
+
+{{/* The value of that annotation. */}}
+{{- define "folkmoot.defaultsMark" -}}
+{{ include "folkmoot.defaults" . | replace "new" "current" }}
+{{- end }}
+
+{{/* tls.clients, with its default. Without authentication, only certificates keep others out. */}}
+{{- define "folkmoot.clientTls" -}}
+{{- $needsCertificates := or (not .Values.auth.enabled) (eq (include "folkmoot.defaults" .) "former") -}}
+{{ .Values.tls.clients | default (ternary "mutual" "server" $needsCertificates) }}
+{{- end }}
+
+{{/* "true" if Prometheus logs in, and so gets the names of services. */}}
+{{- define "folkmoot.scraperLogsIn" -}}
+{{- $hasPassword := and .Values.auth.enabled .Values.generateSecrets (ne (include "folkmoot.defaults" .) "former") }}
+{{- if and .Values.monitoring.prometheus $hasPassword (eq (include "folkmoot.clientTls" .) "server") }}true{{ end }}
+{{- end }}
+
 {{- define "folkmoot.scheme" -}}
 {{ ternary "http" "https" (eq .Values.tls.clients "none") }}
 {{- end }}
@@ -77,7 +111,7 @@ securityContext:
 {{- if .usesAccount }}
 - { name: FOLKMOOT_USER, value: k8s }
 - { name: FOLKMOOT_PASSWORD_FILE, value: /etc/folkmoot/account/token }
-{{- else if and $values.auth.enabled (ne $values.tls.clients "mutual") }}
+{{- else if and $values.auth.enabled (ne (include "folkmoot.clientTls" .root) "mutual") }}
 - { name: FOLKMOOT_USER, value: {{ .user }} }
 - { name: FOLKMOOT_PASSWORD_FILE, value: /etc/folkmoot/passwords/{{ .user }} }
 {{- end }}
@@ -109,6 +143,9 @@ securityContext:
 {{- end }}
 {{- $agent := dict "password-file" "/etc/folkmoot/passwords/agent" "read" $read "readwrite" $write }}
 {{- $users := dict "root" (dict "password-file" "/etc/folkmoot/passwords/root") "agent" $agent }}
+{{- if include "folkmoot.scraperLogsIn" . }}
+  {{- $_ := set $users "prometheus" (dict "password-file" "/etc/folkmoot/passwords/prometheus" "read" (list ".folkmoot/metrics")) }}
+{{- end }}
 {{- include "folkmoot.linkUsers" . | fromJson | merge $users | toJson }}
 {{- end }}
 

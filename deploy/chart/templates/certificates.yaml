@@ -54,6 +54,7 @@ metadata:
   name: {{ $name }}-{{ $suffix }}
   # The certificates of clients must stay valid after a new installation, as for a restore.
   {{- $annotations := dict "helm.sh/resource-policy" "keep" "folkmoot/hosts" (get $hostsOf $suffix) }}
+  {{- $_ := set $annotations "folkmoot/defaults" (include "folkmoot.defaultsMark" $) }}
   {{- include "folkmoot.metadata" (dict "root" $ "component" "secret" "annotations" $annotations) | nindent 2 }}
 data: {{ toJson $data }}
 {{- end }}

@@ -5,7 +5,7 @@
 {{- $labels := printf "%s, app.kubernetes.io/component: %s" (include "folkmoot.labels" $) $component }}
 {{- $readsKubernetes := eq $component "from-kubernetes" }}
 {{- $hasTls := ne $.Values.tls.clients "none" }}
-{{- $hasPassword := and $.Values.auth.enabled (ne $.Values.tls.clients "mutual") }}
+{{- $hasPassword := and $.Values.auth.enabled (ne (include "folkmoot.clientTls" $) "mutual") }}
 {{- /* Installations in different namespaces may have the same name, and link the same namespace. */}}
 {{- $role := print $name "." $.Release.Namespace }}
 ---

@@ -1,6 +1,12 @@
 {{- $name := include "folkmoot.name" . }}
 {{- $labels := include "folkmoot.members" . }}
 {{- $scheme := include "folkmoot.scheme" . }}
+{{- $clientTls := include "folkmoot.clientTls" . }}
+{{- $defaults := include "folkmoot.defaults" . }}
+{{- $backupTo := ternary "" .Values.backup.to (eq .Values.backup.to "none") }}
+{{- if and .Release.IsInstall (eq $defaults "new") (not .Values.backup.to) }}
+{{- fail "a cluster needs backups: set backup.to to their destination, or to none to decline them" }}
+{{- end }}
 {{- $storage := toJson .Values.storage }}
 {{- $installed := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
 {{- if ne $storage (dig "metadata" "annotations" "folkmoot/storage" $storage $installed) }}
@@ -16,10 +22,10 @@
     {{- end }}
   {{- end }}
 {{- end }}
-{{- if and (or .Values.backup.restoreIfEmpty .Values.backup.abandonHistory) (not .Values.backup.to) }}
+{{- if and (or .Values.backup.restoreIfEmpty .Values.backup.abandonHistory) (not $backupTo) }}
 {{- fail "backup.restoreIfEmpty and backup.abandonHistory need a destination: set backup.to" }}
 {{- end }}
-{{- if and .Values.tls.crl (ne .Values.tls.clients "mutual") }}
+{{- if and .Values.tls.crl (ne $clientTls "mutual") }}
 {{- fail "tls.crl has no effect, because members check no client certificates: set tls.clients to mutual, or remove it" }}
 {{- end }}
 {{- if and (hasPrefix "file:" .Values.backup.to) (not .Values.backup.claim) }}
@@ -27,6 +33,7 @@
 {{- end }}
 
 {{- $annotations := dict "folkmoot/cluster" (include "folkmoot.cluster" .) "folkmoot/storage" $storage }}
+{{- $_ := set $annotations "folkmoot/defaults" (include "folkmoot.defaultsMark" .) }}
 {{- $podAnnotations := deepCopy .Values.podAnnotations }}
 {{- /* A member reads its users and issuers at its start. As annotations, they change together with the pod. */}}
 {{- if .Values.auth.enabled }}{{ $_ := set $podAnnotations "folkmoot/users" (include "folkmoot.users" .) }}{{ end }}
@@ -151,7 +158,10 @@ spec:
             {{- if $issuers }}
             - --issuers-file=/etc/folkmoot/auth/issuers.json
             {{- end }}
-            - --listen-metrics-urls=http://0.0.0.0:2381
+            {{- if ternary (ne $defaults "former") .Values.auditLog (kindIs "invalid" .Values.auditLog) }}
+            - --audit-log=/var/lib/folkmoot/audit.log
+            {{- end }}
+            - --listen-metrics-urls=http://0.0.0.0:2381{{ if include "folkmoot.scraperLogsIn" . }},https://0.0.0.0:2381{{ end }}
             - --listen-peer-urls=https://0.0.0.0:2380
             - --peer-cert-file=/etc/folkmoot/peer/tls.crt
             - --peer-key-file=/etc/folkmoot/peer/tls.key
@@ -163,15 +173,15 @@ spec:
             - --cert-file=/etc/folkmoot/server/tls.crt
             - --key-file=/etc/folkmoot/server/tls.key
             {{- end }}
-            {{- if eq .Values.tls.clients "mutual" }}
+            {{- if eq $clientTls "mutual" }}
             - --trusted-ca-file=/etc/folkmoot/server/ca.crt
             - --client-cert-auth
             {{- end }}
             {{- if .Values.tls.crl }}
             - --client-crl-file=/etc/folkmoot/revoked/crl.pem
             {{- end }}
-            {{- if .Values.backup.to }}
-            - --backup-to={{ .Values.backup.to }}
+            {{- if $backupTo }}
+            - --backup-to={{ $backupTo }}
             - --backup-interval={{ .Values.backup.interval }}
             - --backup-keep={{ .Values.backup.keep }}
             {{- if .Values.backup.restoreIfEmpty }}

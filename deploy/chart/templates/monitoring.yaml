@@ -13,6 +13,15 @@ spec:
     matchLabels: { {{ include "folkmoot.members" . }} }
   podMetricsEndpoints:
     - port: metrics
+      {{- if include "folkmoot.scraperLogsIn" . }}
+      scheme: https
+      tlsConfig:
+        serverName: {{ $name }}
+        ca: { secret: { name: {{ $name }}-server, key: ca.crt } }
+      basicAuth:
+        username: { name: {{ $name }}-passwords, key: prometheus-user }
+        password: { name: {{ $name }}-passwords, key: prometheus }
+      {{- end }}
       relabelings:
         - { action: replace, targetLabel: job, replacement: {{ $job }} }
         - { action: replace, targetLabel: instance, sourceLabels: [__meta_kubernetes_pod_name] }
