@@ -164,38 +164,12 @@ def leaders(guide):
     third.succeeds()
 
 
-def production(guide):
-    """Runs the commands of steps 4 to 6 and 8, on one member with authentication but without TLS."""
-    site = guide.member.site
-    guide.member.run("user", "add", "root:secret")
-    guide.member.run("auth", "enable")
-    site.env = {**site.env, "FOLKMOOT_USER": "root:secret"}
-
-    guide.type("role add shop")
-    guide.type("role permit shop --register default/shop --discover default --config shop")
-    token = guide.type("token create shop --role shop").splitlines()[0]
-    guide.type("inspect")
-
-    (site.folder / "shop.token").write_text(token)
-    site.env |= {"FOLKMOOT_USER": "token", "FOLKMOOT_PASSWORD_FILE": "shop.token"}
-    host, port = site.address().split(":")
-    register = re.search(r"^folkmoot (registry register .*?)\n```", guide.text, re.DOTALL | re.MULTILINE)[1]
-    register = register.replace("10.0.0.7", host).replace("8080", port)
-    script = f'exec "$0" --endpoints {guide.member.endpoint} {register}'
-    site.spawn("sh", "-c", script, site.folkmoot, log=site.folder / "shop.log", env={"TMPDIR": str(site.folder)})
-
-    until(lambda: re.search(rf"{host}:{port} +UP", guide.type("registry list shop")))
-    if "permission denied" not in guide.type("put billing/rate 0", fails=True):
-        raise Failure("the token's write outside its prefixes failed for another reason than its permissions")
-
-
 SCENARIOS = {
     "concepts/overview.md": concepts,
     "guides/languages.md": languages,
     "guides/discovery.md": discovery,
     "guides/typed-config.md": typed_config,
     "guides/leaders.md": leaders,
-    "guides/production.md": production,
 }
 
 

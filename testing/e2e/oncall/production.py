@@ -1,4 +1,4 @@
-"""Three members with TLS and logins, an agent and Prometheus, set up as the guides recommend."""
+"""Three members with TLS and logins, an agent and Prometheus, set up as the guides show it for your own CA."""
 
 import json
 import re
@@ -26,9 +26,9 @@ _DOWNTIME_SECONDS = 30 / SPEEDUP
 
 
 def example(page, heading):
-    """Returns the first block of code below a heading of a guide."""
+    """Returns the first script or configuration below a heading of a guide."""
     section = (ROOT / "docs/guides" / page).read_text().partition(f"## {heading}\n")[2]
-    return re.search(r"```\w+\n(.*?)```", section, re.S)[1]
+    return re.search(r"```(?:sh|yaml)\n(.*?)```", section, re.S)[1]
 
 
 def sped_up(text):
@@ -66,7 +66,7 @@ class Production:
         form_cluster(self.members)
 
     def _issue_certificates(self):
-        script = [example("security.md", "Recommended setup"), "sign prometheus clients"]
+        script = [example("security.md", "Your own CA"), "sign prometheus clients"]
         script.append(f"sign agent clients IP:{HOST}")
         for member in self.members:
             script += [f"sign {member.name} clients IP:{HOST}", f"sign {member.name}-peer members IP:{HOST}"]

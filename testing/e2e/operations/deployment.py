@@ -132,9 +132,8 @@ class Kubernetes:
         self.kubectl("create", "--filename=-", stdin=json.dumps(manifest))
 
     def helm(self, verb, *words):
-        return self.machine.run(
-            tool("helm"), verb, "folkmoot", CHART, "--set=image.repository=localhost/folkmoot", *words
-        )
+        required = ["--set=image.repository=localhost/folkmoot", *(["--set=backup.to=none"] * (verb == "install"))]
+        return self.machine.run(tool("helm"), verb, "folkmoot", CHART, *required, *words)
 
     def secret(self, name, entry):
         return base64.b64decode(self.get("secret", name)["data"][entry]).decode()

@@ -31,7 +31,8 @@ STAFF = {
 
 
 def render(*flags):
-    return run(tool("helm"), "template", "store", CHART, "--namespace=default", "--set=image.repository=image", *flags)
+    required = "--set=image.repository=image,backup.to=none"
+    return run(tool("helm"), "template", "store", CHART, "--namespace=default", required, *flags)
 
 
 @pytest.mark.parametrize("name", ["folkmoot", "folkmoot-agent"])
@@ -56,7 +57,7 @@ def test_the_archive_and_the_deb_come_with_checksums_and_an_sbom(tmp_path):
 def test_the_binary_has_every_setting_that_a_deployment_uses(site):
     helps = "".join(site.run(*command.split(), "--help") for command in ("", "serve", "agent", "import", "link"))
     text = render(FEATURES, LINKS) + run(tool("docker-compose"), "--file", ROOT / "deploy/compose.yaml", "config")
-    text += (ROOT / "deploy/systemd/folkmoot.env").read_text()
+    text += "".join((ROOT / "deploy/systemd" / name).read_text() for name in ("folkmoot.env", "folkmoot.service"))
     used = {name.lower().replace("_", "-") for name in re.findall(r'(?:- "?--|FOLKMOOT_)([-\w]+)', text)}
     assert len(used) > 30 and not used - set(re.findall(r"--([-\w]+)", helps))
 
@@ -67,6 +68,7 @@ def test_the_binary_has_every_setting_that_a_deployment_uses(site):
         ("replicas=2", "replicas"),
         ("image.digest=latest", "digest"),
         ("backup.restoreIfEmpty=true", "set backup.to"),
+        ("backup.to=", "or to none to decline them"),
         ("backup.too=s3://b", "too"),
         ("tls.crl=revoked.pem", "crl"),
         ("tls.clients=server,tls.crl=-----BEGIN X509 CRL-----", "tls.crl has no effect"),
@@ -108,7 +110,7 @@ def test_the_console_needs_no_copy_of_root_and_the_guide_revokes_one(site):
     (site.folder / "old.crt").write_bytes((site.folder / "root.tls.crt").read_bytes())
     tools = 'kubectl() { entry=${5##*.}; base64 -w0 "client-ca.tls.${entry%?}"; }; helm() { :; }'
     site.run("-ec", f"{tools}\n{script}", program="bash")
-    text = render(f"--set-file=tls.crl={site.folder / 'revoked.pem'}")
+    text = render("--set=tls.clients=mutual", f"--set-file=tls.crl={site.folder / 'revoked.pem'}")
     assert "--client-crl-file=/etc/folkmoot/revoked/crl.pem" in text
 
     (site.folder / "password").write_text("secret")
@@ -221,6 +223,34 @@ def test_agents_and_links_get_their_permissions_within_their_environments():
         (["services/default/"], [".folkmoot/links/to-kubernetes/"]),
     ]
     assert re.findall(r"- --environment=(.*)", text) == ["prod", "test"]
+
+
+def test_prometheus_logs_in_as_the_chart_tells_it_to(site):
+    text = render("--set=monitoring.prometheus=true")
+    assert "scheme: https" in text and "password: { name: store-folkmoot-passwords, key: prometheus }" in text
+    passwords = dict(re.findall(r'^  (root|agent|prometheus): "(.*)"', text, re.M))
+    for user, password in passwords.items():
+        (site.folder / user).write_bytes(base64.b64decode(password))
+    (site.folder / "users.json").write_text(annotation(text, "users").replace("/etc/folkmoot/passwords/", ""))
+    data = json.loads(re.search(r"name: store-folkmoot-server\n(?:  .*\n)*data: (\{.*\})", text)[1])
+    for entry, content in data.items():
+        (site.folder / entry).write_bytes(base64.b64decode(content))
+
+    port = site.port()
+    listeners = re.search(r"--listen-metrics-urls=.*", text)[0].replace("0.0.0.0:2381", f"127.0.0.1:{port}")
+    member = site.member().start(listeners, "--auth-file=users.json", "--cert-file=tls.crt", "--key-file=tls.key")
+    member.run("registry", "expect", "payments", "--min=2", "--user=root", "--password-file=root")
+    member.run("put", "services/default/payments/a", '{"Addr": "a:1"}', "--user=root", "--password-file=root")
+
+    login = f"--user prometheus:{(site.folder / 'prometheus').read_text()} --cacert {site.folder}/ca.crt".split()
+    route = ["--noproxy", "*", "--connect-to", "::127.0.0.1:"]
+    until(lambda: "payments" in run("curl", "-fsS", *login, *route, f"https://store-folkmoot:{port}/metrics"))
+    assert "payments" not in run("curl", "-fsS", *route, f"http://store-folkmoot:{port}/metrics")
+
+
+def test_clients_need_a_login_or_a_certificate_by_default():
+    assert "--auth-file=" in (text := render()) and "--client-cert-auth" not in text
+    assert "--client-cert-auth" in render("--set=auth.enabled=false")
 
 
 def test_large_numbers_reach_the_member_unchanged():
@@ -377,3 +407,23 @@ def test_an_api_server_accepts_the_chart_and_an_upgrade_changes_only_the_secrets
     assert cluster.secret("folkmoot-to-kubernetes-password", "password") == password
     annotations = cluster.get("statefulset/folkmoot")["spec"]["template"]["metadata"]["annotations"]
     assert link_permissions(annotations["folkmoot/users"]) == [([], [])] * 2
+    check_that_an_installation_keeps_its_defaults(cluster)
+
+
+def check_that_an_installation_keeps_its_defaults(cluster):
+    def has_current_defaults():
+        arguments = cluster.get("statefulset/folkmoot")["spec"]["template"]["spec"]["containers"][0]["args"]
+        has_audit_log = any(argument.startswith("--audit-log=") for argument in arguments)
+        assert has_audit_log == ("--client-cert-auth" not in arguments)
+        return has_audit_log
+
+    assert has_current_defaults()
+
+    # This is how an earlier chart has left its objects.
+    cluster.kubectl("annotate", "statefulset/folkmoot", "secret/folkmoot-peer-ca", "folkmoot/defaults-")
+    for _ in range(2):
+        cluster.helm("upgrade", "--no-hooks", "--reset-values")
+        assert not has_current_defaults()
+    cluster.machine.run(tool("helm"), "uninstall", "folkmoot", "--no-hooks")
+    cluster.helm("install", "--set=backup.to=")
+    assert not has_current_defaults()

@@ -24,6 +24,7 @@ ONE_NODE = "--set=oneMemberPerNode=false,resources.requests.cpu=10m"
 # A short cache of DNS allows a quick rollout.
 QUICK_DNS_SECONDS = 3
 QUICK = [ONE_NODE, "--set=rollout.minReadySeconds=6"]
+MUTUAL = "--set=tls.clients=mutual"
 WAIT = ["--wait", "--timeout=10m"]
 WAIT_SECONDS = 300
 # Allows for a request that times out at a pod that has just ended, and for an election.
@@ -187,6 +188,13 @@ def test_the_deb_runs_under_systemd_and_never_restarts_a_member_or_deletes_its_d
     shell(f"kill -9 {first}")
     assert "kept" in until(lambda: shell("folkmoot get key"))
     shell("folkmoot backup now")
+
+    shell("systemctl stop folkmoot; rm -r /var/lib/folkmoot/* /var/backups/folkmoot/*")
+    shell("export HOME=/root; cd; folkmoot cluster init m1=127.0.0.1 --backup-to file:///var/backups/folkmoot")
+    shell("install -D -o folkmoot -m 600 /root/cluster.yaml /etc/folkmoot/cluster.yaml; rm -r /root/.config")
+    shell("export HOME=/root; timeout 120 systemctl start folkmoot; folkmoot cluster login; folkmoot backup now")
+    shell("HOME=/root folkmoot service add agent --agent >>/etc/default/folkmoot-agent; systemctl start folkmoot-agent")
+    until(lambda: shell("HOME=/root folkmoot get --prefix services/default.nodes/"))
     shell("dpkg --purge folkmoot")
     assert pid() == 0 and (system / "var/lib/folkmoot/member").exists()
     machine.run("podman", "rm", "--force", "debian")
@@ -227,7 +235,8 @@ class Writer:
 
     def __init__(self, cluster):
         self.cluster = cluster
-        self.flags = credentials(cluster, "root")
+        self.flags = ["--cacert", cluster.machine.write("ca.crt", cluster.secret("folkmoot-root", "ca.crt"))]
+        self.flags += ["--user", f"root:{cluster.secret('folkmoot-passwords', 'root')}"]
         self.numbers = itertools.count()
         self.acknowledged = set()
 
@@ -378,7 +387,7 @@ def test_agents_log_in_by_their_service_account_and_a_new_rule_reaches_all_membe
     old, new = (f"{name}-0123456789abcdef" for name in ("old", "new"))
     cluster.create("Secret", "tokens", stringData={"tokens": f"{old} register:*"})
     agents = "--set=agent.enabled=true,agent.register=true,agent.tokenSecret=tokens"
-    cluster.helm("install", *QUICK, agents, "--set=auth.serviceAccounts.enabled=true", *WAIT)
+    cluster.helm("install", *QUICK, MUTUAL, agents, "--set=auth.serviceAccounts.enabled=true", *WAIT)
     certificate = credentials(cluster, "anonymous-agent")
 
     def register(token, name):
@@ -421,6 +430,7 @@ def test_the_chart_survives_the_loss_of_one_volume_and_then_of_all(machine, imag
     cluster.create("Secret", "secrets", stringData={"tokens": f"{token} read register:*", "key": "A" * 43 + "="})
     values = [
         ONE_NODE,
+        MUTUAL,
         "--set=agent.enabled=true,agent.register=true,agent.tokenSecret=secrets",
         f"--set=backup.to={url},backup.claim=backups,backup.keySecret=secrets",
     ]

@@ -220,7 +220,8 @@ def test_a_link_with_the_charts_role_copies_services_with_hand_written_endpoints
     with Site(tmp_path, env={"PATH": os.environ["PATH"]}) as site:
         machine, store = Machine(site), site.member().start()
         cluster = Kubernetes(machine)
-        values = "image.repository=a,links.fromKubernetes.enabled=true,links.fromKubernetes.kubernetesNamespace=default"
+        values = "image.repository=a,backup.to=none,links.fromKubernetes.enabled=true"
+        values += ",links.fromKubernetes.kubernetesNamespace=default"
         rendered = run(
             tool("helm"), "template", "folkmoot", CHART, f"--set={values}", "--show-only=templates/links.yaml"
         )

@@ -145,18 +145,26 @@ class Site(contextlib.ExitStack):
         finally:
             super().__exit__(*exception)
 
-    def port(self) -> int:
-        """Reserves a free port of `HOST`. On Linux, neither another site nor the Rust harness gets the same one."""
+    def port(self, count: int = 1) -> int:
+        """Reserves `count` free ports of `HOST` in a row, and returns the first.
+
+        On Linux, neither another site nor the Rust harness gets the same ones.
+        """
         for _ in range(_PORT_TRIES):
             # A test that seeds the global generator must not choose the ports.
-            port = random.SystemRandom().choice(_PORTS)
-            with contextlib.suppress(OSError), socket.socket() as probe:
-                if sys.platform == "linux":
-                    reservation = self.enter_context(socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM))
-                    reservation.bind(f"\0folkmoot-port-{port}")
-                probe.bind((HOST, port))
-                return port
+            first = random.SystemRandom().choice(_PORTS)
+            with contextlib.suppress(OSError):
+                for port in range(first, first + count):
+                    self._reserve(port)
+                return first
         raise Failure(f"no free port range={_PORTS}")
+
+    def _reserve(self, port: int) -> None:
+        if sys.platform == "linux":
+            reservation = self.enter_context(socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM))
+            reservation.bind(f"\0folkmoot-port-{port}")
+        with socket.socket() as probe:
+            probe.bind((HOST, port))
 
     def address(self) -> str:
         """Reserves a port, and returns it as `host:port`."""
@@ -316,13 +324,15 @@ class Member:
 
     def launch(self, *flags: object, env: Mapping[str, str] | None = None) -> Member:
         """Starts a process on the existing data, and returns at once. A repeated flag overrides the earlier one."""
-        if self.is_running():
-            raise self._failure("member is already running")
         program, *arguments = self.program if isinstance(self.program, list) else [self.program]
         urls = ["--listen-client-urls", self.url, "--advertise-client-urls", self.url]
         urls += ["--listen-peer-urls", self.listen_peer or self.peer]
-        command = [_locate(program), *arguments, *self.identity(), *urls, *self.flags, *flags]
+        return self.launch_command([_locate(program), *arguments, *self.identity(), *urls, *self.flags, *flags], env)
 
+    def launch_command(self, command: Sequence[object], env: Mapping[str, str] | None = None) -> Member:
+        """Like `launch`, with a whole command in place of the member's settings."""
+        if self.is_running():
+            raise self._failure("member is already running")
         self._log_start = self.log.stat().st_size if self.log.exists() else 0
         self.process = self.site.spawn(*command, log=self.log, env=env)
         return self
