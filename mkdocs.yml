@@ -117,6 +117,7 @@ nav:
       - Vault, Patroni and APISIX under faults: concepts/programs-under-faults.md
   - Reference:
       - Glossary: reference/glossary.md
+      - The cluster file: reference/cluster-file.md
       - Server settings: reference/server-settings.md
       - Limits, quotas and rate limits: reference/limits.md
       - Alerts and checks: reference/alerts.md
