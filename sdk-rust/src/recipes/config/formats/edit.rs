@@ -1,4 +1,4 @@
-//! Sets or removes one value in the text of an item, and keeps the rest of the text (CF-27).
+//! Sets, inserts or removes one value in the text of an item, and keeps the rest of the text (CF-27).
 //!
 //! The editor only proposes edits. Each one is parsed again, and is used only if exactly the addressed value has changed.
 
@@ -37,24 +37,36 @@ pub(crate) fn set(path: &str, bytes: &[u8], position: &Position, text: &str) -> 
         return Some(Bytes::copy_from_slice(bytes));
     }
 
-    let gap = editor.item.gap(&slot.span);
-    let comment = editor.block_comment(slot);
-    for new in editor.spellings(slot, text) {
-        let edited = editor.splice(&slot.span, &format!("{gap}{new}{comment}"))?;
-        if !editor.is_only_set(&edited, text) {
-            continue;
-        }
-
-        if slot.value.is_literal && new.starts_with('"') && !position.get(&editor.documents)?.is_null() {
-            tracing::warn!(
-                item = path,
-                value = position.pointer,
-                "the value needs quotes, so it is a string from now on; publish the whole item to undo that"
-            );
-        }
-        return Some(edited);
+    let (edited, is_quoted) = editor.replace(slot, text)?;
+    if slot.value.is_literal && is_quoted && !position.get(&editor.documents)?.is_null() {
+        tracing::warn!(
+            item = path,
+            value = position.pointer,
+            "the value needs quotes, so it is a string from now on; publish the whole item to undo that"
+        );
     }
-    None
+    Some(edited)
+}
+
+/// Returns the item with a new key at `position`, after the last single value of its map; `None` if that fails.
+pub(crate) fn insert(path: &str, bytes: &[u8], position: &Position, text: &str) -> Option<Bytes> {
+    let (parent, _) = position.pointer.rsplit_once('/')?;
+    let key = pointers::keys(&position.pointer).last()?;
+    let mut expected = documents(path, bytes)?;
+    let map = expected.get_mut(position.document)?.pointer_mut(parent)?.as_object_mut()?;
+    let (last, _) = map.iter().rfind(|(_, value)| is_single(value))?;
+
+    let sibling = Position { pointer: pointers::join(parent, last), ..*position };
+    let editor = Editor::new(path, bytes, &sibling)?;
+    // In YAML, a text makes the editor quote a value that Spring would misread.
+    let placeholder = if editor.is_yaml() { "x" } else { "0" };
+    map.insert(key.clone(), scalars::plain(placeholder, Reading::Written));
+
+    let insertions = editor.insertions(editor.slot()?, &key, placeholder)?;
+    let mut edits = insertions.iter().filter_map(|(at, new)| editor.splice(&(*at..*at), new));
+    let inserted = edits.find(|edited| documents(path, edited).as_ref() == Some(&expected))?;
+    let editor = Editor::new(path, &inserted, position)?;
+    Some(editor.replace(editor.slot()?, text)?.0)
 }
 
 /// Returns the item without the value at `position`; `None` if that value cannot be removed alone.
@@ -105,6 +117,40 @@ impl<'a> Editor<'a> {
 
         let probe = documents(self.item.path, &numbered)?;
         self.item.slots.get(slots::number_in(self.position.get(&probe)?)?)
+    }
+
+    /// Returns the item with `text` in `slot`, and whether that needs double quotes.
+    fn replace(&self, slot: &Slot, text: &str) -> Option<(Bytes, bool)> {
+        let gap = self.item.gap(&slot.span);
+        let comment = self.block_comment(slot);
+        self.spellings(slot, text).into_iter().find_map(|new| {
+            let edited = self.splice(&slot.span, &format!("{gap}{new}{comment}"))?;
+            self.is_only_set(&edited, text).then(|| (edited, new.starts_with('"')))
+        })
+    }
+
+    /// Returns the ways to add an entry after that of `slot`, the tidiest first. Each is an offset and a text.
+    fn insertions(&self, slot: &Slot, key: &str, value: &str) -> Option<Vec<(usize, String)>> {
+        let text = self.item.text;
+        let before = text.get(..slot.entry_start)?;
+        let margin = &before[before.rfind(LINE_BREAKS).map_or(0, |at| at + 1)..];
+        let line_end = slot.span.end + text.get(slot.span.end..)?.split(LINE_BREAKS).next()?.len();
+
+        let is_first_in_line = margin.trim_start_matches([' ', '\t', '-']).is_empty();
+        let line_break = if text.contains("\r\n") { "\r\n" } else { "\n" };
+        let new_line = format!("{line_break}{}", margin.replace('-', " "));
+        let sign = if self.suffix == "toml" { " =" } else { ":" };
+
+        let mut insertions = Vec::new();
+        for key in [key.to_owned(), Value::from(key).to_string()] {
+            let entry = format!("{key}{sign} {value}");
+            if is_first_in_line {
+                insertions.push((line_end, format!("{new_line}{entry}")));
+                insertions.push((slot.span.end, format!(",{new_line}{entry}")));
+            }
+            insertions.push((slot.span.end, format!(", {entry}")));
+        }
+        Some(insertions)
     }
 
     /// Returns the comment in a YAML block's header, as in `| # why`, which lies within the slot.

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::str::FromStr;
 
 use bytes::Bytes;
-use serde_json::Value;
+use serde_json::{Map, Value};
 
 use super::edit::{self, Position};
 use super::item::{self, Item, Reading};
@@ -140,7 +140,9 @@ impl Lookup {
     /// Returns a note for the user, if setting `name` may not do what they expect.
     #[doc(hidden)]
     pub fn note(&self, items: &[(String, Bytes)], name: &str) -> Option<String> {
-        match self.target_among(&Items::from_iter(items.iter().cloned()), name).ok()? {
+        let items = Items::from_iter(items.iter().cloned());
+        match self.target_among(&items, name).ok()? {
+            Target::Missing if self.flat_place(&items, name).is_some() => None,
             Target::Missing => {
                 let item = self.new_item(name).ok().filter(|item| item != name)?;
                 Some(format!("no value has this path yet, so it becomes a new item; item={item:?}"))
@@ -280,6 +282,54 @@ impl Lookup {
         Ok(name)
     }
 
+    /// Returns the item and the position of a new value that an item of its own would put elsewhere in the tree. That is
+    /// so if its nearest map has flat keys such as `com.acme.a`, or lies below one.
+    fn flat_place(&self, items: &Items, path: &str) -> Option<(String, Position)> {
+        let segments = Vec::from_iter(spring::segments(path));
+        let levels = Vec::from_iter(segments.iter().map(|level| level.text));
+        let profile = self.profile.as_deref().unwrap_or_default();
+
+        // The nearest map in any item: the number of the levels below it, and the flat place that it offers.
+        let mut nearest = (levels.len(), None);
+        for (name, bytes) in items {
+            // Another item may create a map by its place alone.
+            let names = name.split('/').zip(&levels).take_while(|(name, level)| name == *level).count();
+            let is_folder = names < name.split('/').count() && names < levels.len();
+            if is_folder && levels.len() - names < nearest.0 {
+                nearest = (levels.len() - names, None);
+            }
+            // The keys of the other formats nest at their dots.
+            let has_flat_keys = matches!(&*item::suffix(name), "yaml" | "yml" | "json" | "toml");
+            if !may_hold(name, path) {
+                continue;
+            }
+            let Ok(item) = item::parse(name, bytes, Reading::Written) else { continue };
+            let whole_path = Rest { levels: &levels, is_exact: true };
+            let Some(rest) = item.names().into_iter().try_fold(whole_path, Rest::below) else { continue };
+
+            let documents = item.documents.iter().enumerate();
+            for (index, document) in documents.filter(|(_, document)| document.settings.on_profile == profile)
+            {
+                let Some((pointer, map, below)) = nearest_map(&document.value, rest) else { continue };
+                let is_flat_key = |key: &str| key.contains('.') && !key.starts_with("spring.");
+                let has_flat = below.len() > 1
+                    && map.iter().any(|(key, value)| is_flat_key(key) && edit::is_single(value));
+                let is_flat =
+                    has_flat_keys && (has_flat || pointers::keys(&pointer).any(|key| key.contains('.')));
+                let position =
+                    Position { document: index, pointer: pointers::join(&pointer, &below.join(".")) };
+                if below.len() < nearest.0 || (below.len() == nearest.0 && is_flat) {
+                    nearest = (below.len(), is_flat.then(|| (name.clone(), position)));
+                }
+            }
+        }
+
+        let is_plain = |level: &spring::Segment<'_>| !level.text.is_empty() && !level.is_bracketed;
+        nearest
+            .1
+            .filter(|_| !path.ends_with('.') && segments[levels.len() - nearest.0..].iter().all(is_plain))
+    }
+
     /// Resolves the names of a publication against the `stored` items. `whole` are its changes that are always items.
     pub(crate) fn resolve(&self, stored: &Items, named: &Changes, whole: &Changes) -> Result<Resolved> {
         // A publication may move a value out of an item that it removes or replaces.
@@ -288,8 +338,9 @@ impl Lookup {
 
         let names = Vec::from_iter(named.keys().map(String::as_str));
         let mut resolved = Resolved { changes: whole.clone(), edits: Vec::new() };
-        let mut unchecked = stored.clone();
-        unchecked.retain(|item, _| !is_replaced(item));
+        let mut kept = stored.clone();
+        kept.retain(|item, _| !is_replaced(item));
+        let mut unchecked = kept.clone();
         for ((name, value), mut matches) in named.iter().zip(self.search(stored, &names)?) {
             matches.retain(|found| found.item == *name || !is_replaced(&found.item));
             let target = self.target(stored, name, matches)?;
@@ -301,7 +352,14 @@ impl Lookup {
             match target {
                 Target::Item(item) => resolved.add_change(item, value)?,
                 Target::Missing if value.is_none() => {}
-                Target::Missing => resolved.add_change(self.new_item(name)?, value)?,
+                Target::Missing => match self.flat_place(&kept, name) {
+                    Some((item, position)) => {
+                        let stored = stored[&item].clone();
+                        let (path, value) = (name.clone(), value.clone());
+                        resolved.add_edit(Edit { path, item, stored, position, value, is_new: true })?;
+                    }
+                    None => resolved.add_change(self.new_item(name)?, value)?,
+                },
                 Target::Value(found) if found.position.pointer.is_empty() && value.is_none() => {
                     resolved.add_change(found.item, value)?;
                 }
@@ -313,6 +371,7 @@ impl Lookup {
                         stored,
                         position,
                         value: value.clone(),
+                        is_new: false,
                     })?;
                 }
             }
@@ -427,6 +486,30 @@ fn values_at<'a>(document: &'a Value, path: Rest<'_>) -> Vec<(String, &'a Value,
     values
 }
 
+/// Returns the deepest map of a document on the way of `path`: its pointer, itself, and the levels below it.
+fn nearest_map<'a, 'p>(
+    document: &'a Value,
+    path: Rest<'p>,
+) -> Option<(String, &'a Map<String, Value>, &'p [&'p str])> {
+    let mut nearest: Option<(String, _, &[&str])> = None;
+    let mut pending = vec![(String::new(), document, path)];
+    while let Some((pointer, value, rest)) = pending.pop() {
+        let Some((level, levels)) = rest.levels.split_first().filter(|_| rest.is_exact) else { continue };
+        if let Some(element) = level.parse::<usize>().ok().and_then(|index| value.get(index)) {
+            pending.push((format!("{pointer}/{level}"), element, Rest { levels, ..rest }));
+        }
+
+        let Some(map) = value.as_object() else { continue };
+        for (key, inner) in map {
+            pending.extend(rest.below(key).map(|rest| (pointers::join(&pointer, key), inner, rest)));
+        }
+        if nearest.as_ref().is_none_or(|(_, _, below)| rest.levels.len() < below.len()) {
+            nearest = Some((pointer, map, rest.levels));
+        }
+    }
+    nearest
+}
+
 /// A change of one value within a document.
 struct Edit {
     path: String,
@@ -436,6 +519,8 @@ struct Edit {
     position: Position,
     /// `None` removes the value.
     value: Option<Bytes>,
+    /// Whether its key has yet to be inserted.
+    is_new: bool,
 }
 
 impl Edit {
@@ -445,7 +530,8 @@ impl Edit {
             None => edit::remove(&self.item, bytes, &self.position),
             Some(value) => {
                 let text = str::from_utf8(value).map_err(|_| refuse("value is not UTF-8, convert it"))?;
-                edit::set(&self.item, bytes, &self.position, item::without_padding(text))
+                let write = if self.is_new { edit::insert } else { edit::set };
+                write(&self.item, bytes, &self.position, item::without_padding(text))
             }
         };
         edited.ok_or_else(|| {
@@ -491,10 +577,11 @@ impl Resolved {
 
     /// Returns the changes of whole items. Each edit parses its item several times.
     pub fn into_changes(mut self) -> Result<Changes> {
-        // A removal shifts the later elements and documents, so those go first. A longer index is a later one.
+        // A removal shifts the later elements and documents, so those go first. A longer index is a later one. An
+        // insertion shifts nothing, and needs the entries beside it.
         self.edits.sort_by_cached_key(|edit| {
             let keys = pointers::keys(&edit.position.pointer).map(|key| (key.len(), key));
-            Reverse((edit.position.document, Vec::from_iter(keys)))
+            Reverse((edit.is_new, edit.position.document, Vec::from_iter(keys)))
         });
 
         for edit in self.edits {
@@ -564,6 +651,38 @@ mod tests {
             let edited = edit(item, text, path, value).unwrap_or_else(|error| error.to_string());
             assert_eq!(edited, expected, "{text}");
         }
+    }
+
+    #[test]
+    fn cf_27_a_new_value_beside_flat_keys_is_flat() {
+        let cases = [
+            ("_.yaml", "l:\n  c.a: info # x\nz: 1\n", "l.c.b", "l:\n  c.a: info # x\n  c.b: \"off\"\nz: 1\n"),
+            (
+                "_.yaml",
+                "l:\r\n  c.a: |\r\n    i\r\n",
+                "l.d.b",
+                "l:\r\n  c.a: |\r\n    i\r\n  d.b: \"off\"\r\n",
+            ),
+            ("_.yaml", "l: {c.a: 1}", "l.c.b", "l: {c.a: 1, c.b: \"off\"}"),
+            ("_.yaml", "l:\n- c.a: 1", "l[0].c.b", "l:\n- c.a: 1\n  c.b: \"off\""),
+            ("_.yaml", "l.c:\n  a: 1", "l.c.b", "l.c:\n  a: 1\n  b: \"off\""),
+            ("l.json", "{\n \"c.a\": 1\n}", "l.c.b", "{\n \"c.a\": 1,\n \"c.b\": \"off\"\n}"),
+            ("_.toml", "[l]\n\"c.a\" = 1\n", "l.c.b", "[l]\n\"c.a\" = 1\n\"c.b\" = \"off\"\n"),
+            // An item of its own gives the expected tree.
+            ("_.yaml", "l: {c.a: 1}", "l.root", "l/root=off"),
+            ("_.yaml", "l: {c.a: 1}", "l[c.b]", "l/c.b=off"),
+            ("_.yaml", "c.a: 1\nl: {a: 1}", "l.c.b", "l/c/b=off"),
+            ("_.yaml", "spring.profiles.active: dev", "c.b", "c/b=off"),
+            ("_.properties", "c=1\nc.a=1", "d.b", "d/b=off"),
+        ];
+        for (item, text, path, expected) in cases {
+            let edited = edit(item, text, path, Some("off")).unwrap_or_else(|error| error.to_string());
+            assert_eq!(edited, expected, "{text}");
+        }
+
+        let change = |items: &[_], named: &[_]| publish(&Lookup::default(), items, named).unwrap();
+        assert_eq!(change(&[("_.yaml", "c.a: 1")], &[("c.a", None), ("c.b", Some("2"))]), "_.yaml=c.b: 2");
+        assert_eq!(change(&[("_.yaml", "c.a: 1"), ("d/a", "1")], &[("d.b", Some("2"))]), "d/b=2");
     }
 
     #[test]
@@ -689,9 +808,16 @@ mod tests {
             let (before, after) = template.split_once(HOLE).unwrap();
             prop_assert!(edited.strip_prefix(before).is_some_and(|rest| rest.ends_with(after)), "{:?}", edited);
             let found = Lookup::default().find(&[(layout.item.to_owned(), edited.into())], &path)?;
-            prop_assert_eq!(found.unwrap().value, new);
+            prop_assert_eq!(found.unwrap().value, new.clone());
 
             prop_assert_eq!(edit(layout.item, &text, &path, None)?, write(None));
+
+            if layout.entry.starts_with("db.K:") {
+                let inserted = edit(layout.item, &text, "db.new", Some(&new))?;
+                let found = Lookup::default().find(&[(layout.item.to_owned(), inserted.clone().into())], "[db.new]")?;
+                prop_assert_eq!(found.unwrap().value, new);
+                prop_assert_eq!(edit(layout.item, &inserted, "db.new", None)?, text);
+            }
         }
     }
 }
