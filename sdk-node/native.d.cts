@@ -397,6 +397,7 @@ export interface ConfigOptions {
   debounceMs?: number
   id?: string
   labels: Record<string, string>
+  jsonSchema?: string
 }
 
 export interface ConfigState {

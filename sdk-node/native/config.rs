@@ -161,6 +161,7 @@ pub struct ConfigOptions {
     pub debounce_ms: Option<f64>,
     pub id: Option<String>,
     pub labels: BTreeMap<String, String>,
+    pub json_schema: Option<String>,
 }
 
 #[napi(object)]
@@ -247,6 +248,7 @@ impl Config {
             labels: options.labels,
             profiles: options.profiles,
             age_key_file: options.age_key_file.map(Into::into),
+            json_schema: options.json_schema,
             ..bridge::ConfigOptions::default()
         };
         let check: Arc<dyn bridge::ConfigCheck> = Arc::new(Check(weak(&check)?));

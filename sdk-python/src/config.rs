@@ -112,12 +112,12 @@ calls! { Config {
         &self,
         py: Python<'_>,
         callbacks: (Py<PyAny>, Option<Py<PyAny>>),
-        selection: (Vec<String>, Vec<String>),
+        selection: (Vec<String>, Vec<String>, Option<String>),
         paths: (Option<String>, Option<String>),
         times: (Option<f64>, Option<f64>),
         identity: (Option<String>, BTreeMap<String, String>),
     ) -> PyResult<Pending> {
-        let (extends, profiles) = selection;
+        let (extends, profiles, json_schema) = selection;
         let (cache_dir, age_key_file) = paths;
         let (initial_timeout, debounce) = times;
         let (id, labels) = identity;
@@ -130,6 +130,7 @@ calls! { Config {
             labels,
             profiles,
             age_key_file: age_key_file.map(Into::into),
+            json_schema,
             ..bridge::ConfigOptions::default()
         };
 

@@ -416,7 +416,7 @@ class Config:
     def open(
         self,
         callbacks: tuple[Callable[[Candidate], None], Callable[[Candidate], None] | None],
-        selection: tuple[list[str], list[str]],
+        selection: tuple[list[str], list[str], str | None],
         paths: tuple[str | None, str | None],
         times: tuple[float | None, float | None],
         identity: tuple[str | None, dict[str, str]],

@@ -101,7 +101,7 @@ module Folkmoot
                                        id: Arg.optional(:text, id, :id), labels: labels_of(labels),
                                        profiles: Arg.texts(profiles, :profiles), spring_properties: false,
                                        age_key_file: Arg.optional(:path, age_key_file, :age_key_file),
-                                       **Arg.flags(as_written:))
+                                       json_schema: nil, **Arg.flags(as_written:))
       decode = decoder(type)
       Arg.optional(:callable, validate, :validate)
       Calls.scoped(block) do

@@ -346,7 +346,7 @@ pub(super) fn blocked_by(key: &Bytes) -> Error {
 }
 
 /// Waits for a deletion of the watched key.
-pub(super) async fn until_deleted(watcher: &mut Watcher) -> Result<()> {
+pub(crate) async fn until_deleted(watcher: &mut Watcher) -> Result<()> {
     while let Some(batch) = watcher.next().await {
         if batch?.events.iter().any(|event| event.kind == EventKind::Delete) {
             return Ok(());

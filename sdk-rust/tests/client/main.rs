@@ -14,6 +14,7 @@ mod kv;
 mod limits;
 mod locks;
 mod login;
+mod models;
 mod promises;
 mod registry;
 mod releases;

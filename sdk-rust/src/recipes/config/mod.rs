@@ -22,6 +22,7 @@
 mod formats;
 #[cfg(test)]
 mod go_vectors;
+mod models;
 mod namespace;
 mod publishing;
 pub(super) mod releases;
@@ -38,7 +39,11 @@ pub use formats::paths::DOCUMENT_SUFFIXES;
 pub use formats::paths::{Found, Lookup, NameKind};
 #[doc(hidden)]
 pub use formats::scalars::{OCTAL_ADVICE, is_ambiguous_octal};
+#[doc(hidden)]
+pub use models::outline::SettingKind;
 pub use namespace::Config;
+#[doc(hidden)]
+pub use publishing::advice::ModelCheck;
 #[doc(hidden)]
 pub use publishing::copy::{CopyOptions, CopyPlan};
 pub use publishing::preview::Preview;
@@ -55,6 +60,8 @@ pub use releases::ledger::ReleaseKind;
 #[doc(hidden)]
 pub use releases::readers::ReaderCounts;
 pub use releases::readers::{ReaderState, ReaderStatus};
+#[doc(hidden)]
+pub use releases::settings::{RunningValue, Setting, Settings};
 pub use rules::ReleaseState;
 #[doc(hidden)]
 pub use secrets::cipher::generate_key;

@@ -49,15 +49,6 @@ fn overrides(base: &Value, over: &Value) -> bool {
     }
 }
 
-/// Calls [`copy_value`] for all `paths`. Returns whether any call changed `tree`.
-pub(crate) fn copy_values<'a>(tree: &mut Value, other: &Value, paths: impl Iterator<Item = &'a str>) -> bool {
-    let mut has_changed = false;
-    for path in paths {
-        has_changed |= copy_value(tree, other, path);
-    }
-    has_changed
-}
-
 /// Copies the single value at `path` from `other`, which has the same shape. Returns whether that changed `tree`.
 /// A text such as `0400` stays, because its number would be a guess.
 pub(crate) fn copy_value(tree: &mut Value, other: &Value, path: &str) -> bool {

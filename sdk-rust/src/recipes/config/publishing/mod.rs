@@ -1,5 +1,6 @@
 //! Writes and deletes releases, and waits for their readers.
 
+pub(super) mod advice;
 pub(super) mod copy;
 pub(super) mod preview;
 pub(super) mod publish;

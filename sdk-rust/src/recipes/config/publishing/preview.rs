@@ -63,6 +63,9 @@ impl Publish {
         let Some((mut plan, _)) = publish.prepare(&snapshot).await? else {
             return Ok(Preview { revision, ..Preview::default() });
         };
+        for warning in Box::pin(self.config.consult_models(self.model_check, &snapshot, &plan)).await? {
+            tracing::warn!("{warning}");
+        }
 
         // An abort changes items only for the readers of the rollout.
         let old = match plan.kind {

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
+use super::advice::ModelCheck;
 use super::purge::purge_item;
 use super::removal::{Eviction, exceeds_quota};
 use super::rollouts;
@@ -102,6 +103,7 @@ pub struct Publish {
     pub(super) source_revision: Option<i64>,
     /// Describes two calls of the builder that cannot both take effect.
     contradiction: Option<String>,
+    pub(super) model_check: ModelCheck,
 }
 
 /// Omits the values, which may be secrets.
@@ -120,9 +122,9 @@ pub(super) struct Plan {
     /// The items that the readers of the release receive.
     pub items: Items,
     /// The rollout that runs afterwards.
-    rollout: Option<Rollout>,
+    pub rollout: Option<Rollout>,
     /// The items for the readers of a running rollout, if a release for all readers reaches them too.
-    staged: Option<Items>,
+    pub staged: Option<Items>,
 }
 
 impl Config {
@@ -141,6 +143,7 @@ impl Config {
             reviewed: None,
             source_revision: None,
             contradiction: None,
+            model_check: ModelCheck::Off,
         }
     }
 
@@ -458,6 +461,13 @@ impl Publish {
         self
     }
 
+    /// Asks the models of the running readers about a change of items. They never hold up a rollback.
+    #[doc(hidden)]
+    pub fn model_check(mut self, check: ModelCheck) -> Self {
+        self.model_check = check;
+        self
+    }
+
     /// Describes the release in the history, in up to 4,096 bytes.
     pub fn message(mut self, message: impl Into<String>) -> Self {
         self.options.message = message.into();
@@ -591,8 +601,10 @@ impl Publish {
                 Box::pin(self.purge_plaintext(&snapshot)).await;
                 return Ok((snapshot.revision, None));
             };
+            let warnings = Box::pin(config.consult_models(self.model_check, &snapshot, &plan)).await?;
 
             if publish.write_within_quota(&mut snapshot, &plan, &secrets).await? {
+                warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
                 if let Err(error) = config.delete_expired(&snapshot).await {
                     tracing::debug!(%error, "old releases remain until the next publication");
                 }

@@ -121,6 +121,9 @@ pub(crate) struct Report {
     /// Names the newest configuration among readers. Empty in a namespace that the reader only extends.
     #[serde(default)]
     pub version: String,
+    /// The digest of its model. Empty if it has none, and in a namespace that the reader only extends.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub model: String,
 }
 
 impl Report {

@@ -285,7 +285,7 @@ impl Secrets {
     fn marked(&self, tree: &Value) -> Option<BTreeSet<String>> {
         let mut found = BTreeSet::new();
         for schema in &self.schemas {
-            found.extend(self.walk.lock().secrets(schema.as_ref()?, tree).ok()?);
+            found.extend(self.walk.lock().marked(schema.as_ref()?, tree).ok()?);
         }
         Some(found)
     }

@@ -9,3 +9,4 @@ pub(super) mod promotion;
 mod rewrite;
 pub(super) mod schema;
 mod spellings;
+mod string_formats;

@@ -1,21 +1,24 @@
 //! Checks items against a JSON Schema. No error repeats a value (C-11).
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::fmt;
+use std::mem::discriminant;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use jsonschema::error::ValidationErrorKind as Kind;
-use jsonschema::{PatternOptions, ValidationError, Validator};
+use jsonschema::error::{TypeKind, ValidationErrorKind as Kind};
+use jsonschema::{JsonType, PatternOptions, ValidationError, Validator};
 use percent_encoding::percent_decode_str;
 use serde_json::{Value, json};
 
 use super::cipher::is_ciphertext;
+use super::string_formats;
 use crate::error::{Error, ErrorKind, Result};
 use crate::recipes::config::formats::item::Reading;
 use crate::recipes::config::formats::limits::expanded_bytes;
-use crate::recipes::config::formats::pointers;
 use crate::recipes::config::formats::scalars::{OCTAL_ADVICE, is_ambiguous_octal};
 use crate::recipes::config::formats::tree::{self, Items, Parsed};
+use crate::recipes::config::formats::{pointers, slots};
 
 const SCHEMA_BYTES_MAX: usize = 256 << 10;
 /// Most pairs of a subschema and a value in one [`Walk`].
@@ -106,13 +109,40 @@ fn resolve<'a>(root: &'a Value, reference: &str) -> Option<&'a Value> {
     root.pointer(&percent_decode_str(reference.strip_prefix('#')?).decode_utf8_lossy())
 }
 
+/// Calls `edit` with the schema, and then with each subschema that remains in it.
+pub(crate) fn edit_subschemas(schema: &mut Value, edit: &impl Fn(&mut Value)) {
+    if schema.is_object() {
+        edit(schema);
+    }
+    for inner in schema.as_array_mut().into_iter().flatten() {
+        edit_subschemas(inner, edit);
+    }
+
+    for (keyword, argument) in schema.as_object_mut().into_iter().flatten() {
+        match (keyword.as_str(), argument) {
+            ("const" | "enum" | "default" | "examples", _) => {}
+            // The keys of these are names, not keywords.
+            (
+                "properties" | "patternProperties" | "$defs" | "definitions" | "dependentSchemas"
+                | "dependencies",
+                Value::Object(by_name),
+            ) => by_name.values_mut().for_each(|inner| edit_subschemas(inner, edit)),
+            (_, inner) => edit_subschemas(inner, edit),
+        }
+    }
+}
+
 fn compile(schema: &Value, pattern_bytes_max: usize) -> Result<Validator> {
     let patterns = PatternOptions::fancy_regex()
         .backtrack_limit(BACKTRACKS_MAX)
         .size_limit(pattern_bytes_max)
         .dfa_size_limit(pattern_bytes_max);
-    let built = jsonschema::options().offline().with_pattern_options(patterns).build(schema);
-    built.map_err(|error| {
+    let options =
+        jsonschema::options().offline().with_pattern_options(patterns).should_validate_formats(true);
+    let options = string_formats::CHECKS
+        .iter()
+        .fold(options, |options, (name, check)| options.with_format(*name, *check));
+    options.build(schema).map_err(|error| {
         // The library reports a pattern that is too large as one that is invalid.
         let hint = match error.kind() {
             Kind::Format { format } if format == "regex" => {
@@ -120,84 +150,161 @@ fn compile(schema: &Value, pattern_bytes_max: usize) -> Result<Validator> {
             }
             _ => "",
         };
-        Error::invalid(format!("invalid schema: {}{hint}", describe(&error)))
+        Error::invalid(format!("invalid schema: {}{hint}", Fault::of(&error)))
     })
 }
 
-/// Checks that the schema is valid, and that each of `states` matches it.
-pub(crate) async fn check(schema: Bytes, states: Vec<Items>) -> Result<()> {
+/// Runs work that evaluates schemas on a thread with a large stack, and gives up after the time limit.
+pub(crate) async fn on_own_thread<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T> + Send + 'static,
+) -> Result<T> {
     let (result, receiver) = tokio::sync::oneshot::channel();
     // The library cannot be interrupted. The bounds of the walk and of patterns end the thread after a timeout.
     let thread = std::thread::Builder::new().name("folkmoot-schema".into()).stack_size(STACK_BYTES);
-    let started = thread.spawn(move || result.send(check_now(&schema, &states)));
+    let started = thread.spawn(move || drop(result.send(work())));
     started.map_err(|error| Error::internal(format!("no thread for the schema: {error}")))?;
 
     let received = tokio::time::timeout(TIME_MAX, receiver).await.map_err(|_| too_slow())?;
     received.map_err(|_| Error::internal("evaluation of the schema panicked"))?
 }
 
+/// Checks that the schema is valid, and that each of `states` matches it.
+pub(crate) async fn check(schema: Bytes, states: Vec<Items>) -> Result<()> {
+    on_own_thread(move || check_now(&schema, &states)).await
+}
+
 /// Does the work of [`check`] on the current thread, for each set of profiles that the items distinguish.
 fn check_now(schema: &[u8], states: &[Items]) -> Result<()> {
-    let schema = parse(schema)?;
-    // The walk fails for a schema that is too expensive, before the library compiles it.
-    Walk::default().secrets(&schema, &json!({}))?;
-    let validator = compile(&schema, pattern_bytes_max(&schema))?;
-
-    let start = Instant::now();
+    let checker = Checker::new(parse(schema)?)?;
     for items in states {
         let parsed = Parsed::new(items, Reading::Default)?;
         let alternative = Parsed::new(items, Reading::Alternative)?;
         parsed.check_profiles(|named| {
-            let tree = parsed.tree(named, None)?;
-            let alternative = alternative.tree(named, None)?;
-            check_tree(&schema, &validator, tree, &alternative, start)
+            let faults =
+                checker
+                    .faults(parsed.tree(named, None)?, &alternative.tree(named, None)?, |_, _| Vec::new())?;
+            if faults.is_empty() {
+                return Ok(());
+            }
+
+            let mut texts: Vec<_> = faults.iter().take(FAULTS_MAX).map(Fault::to_string).collect();
+            if faults.len() > FAULTS_MAX {
+                texts.push(format!("and {} more", faults.len() - FAULTS_MAX));
+            }
+            let text = format!("configuration violates the schema: {}", texts.join("; "));
+            Err(Error::new(ErrorKind::InvalidConfig, text))
         })?;
     }
     Ok(())
 }
 
-/// Validates one tree. A value of the wrong type is tried again with its reading in `alternative`. The time limit
-/// counts from `start`.
-fn check_tree(
-    schema: &Value,
-    validator: &Validator,
-    mut tree: Value,
-    alternative: &Value,
+/// A compiled schema. Its time limit counts from its creation.
+pub(crate) struct Checker {
+    schema: Value,
+    validator: Validator,
     start: Instant,
-) -> Result<()> {
-    let mut walk = Walk::default();
-    let secrets = walk.secrets(schema, &tree)?;
-    if walk.fault_bytes > FAULTS_BYTES_MAX && !validator.is_valid(&tree) {
-        let text =
-            "configuration violates the schema, and is too large to list its faults; validate it locally";
-        return Err(Error::new(ErrorKind::InvalidConfig, text));
+}
+
+impl Checker {
+    /// Compiles a schema from [`parse`].
+    pub fn new(mut schema: Value) -> Result<Self> {
+        // The walk fails for a schema that is too expensive, before the library compiles it.
+        Walk::default().marked(&schema, &json!({}))?;
+        edit_subschemas(&mut schema, &string_formats::allow_seconds);
+        let validator = compile(&schema, pattern_bytes_max(&schema))?;
+        Ok(Self { schema, validator, start: Instant::now() })
     }
 
-    loop {
-        if start.elapsed() > TIME_MAX {
-            return Err(too_slow());
-        }
-
-        let mut faults = BTreeSet::new();
-        let mut mistyped = Vec::new();
-        for error in validator.iter_errors(&tree) {
-            collect(&error, &secrets, &mut faults, &mut mistyped);
-        }
-        if faults.is_empty() {
-            return Ok(());
-        }
-
-        // As for the model of a reader, `123` may be a text and `0.50` a number (CF-11).
-        let has_new_reading = tree::copy_values(&mut tree, alternative, mistyped.iter().map(String::as_str));
-        if !has_new_reading {
-            let count = faults.len();
-            let mut faults: Vec<_> = faults.into_iter().take(FAULTS_MAX).collect();
-            if count > FAULTS_MAX {
-                faults.push(format!("and {} more", count - FAULTS_MAX));
-            }
-            let text = format!("configuration violates the schema: {}", faults.join("; "));
+    /// Validates one tree. A value of the wrong type is tried again with its reading in `alternative`, and then with
+    /// each that `convert` returns for its JSON pointer and its first reading.
+    pub fn faults(
+        &self,
+        mut tree: Value,
+        alternative: &Value,
+        convert: impl Fn(&str, &Value) -> Vec<Value>,
+    ) -> Result<BTreeSet<Fault>> {
+        let mut walk = Walk::default();
+        let secrets = walk.marked(&self.schema, &tree)?;
+        if walk.fault_bytes > FAULTS_BYTES_MAX && !self.validator.is_valid(&tree) {
+            let text =
+                "configuration violates the schema, and is too large to list its faults; validate it locally";
             return Err(Error::new(ErrorKind::InvalidConfig, text));
         }
+
+        let mut untried = BTreeMap::new();
+        loop {
+            if self.start.elapsed() > TIME_MAX {
+                return Err(too_slow());
+            }
+
+            let mut faults = BTreeSet::new();
+            let mut mistyped = BTreeSet::new();
+            for error in self.validator.iter_errors(&tree) {
+                collect(&error, &secrets, &mut faults, &mut mistyped);
+            }
+
+            let mut has_new_reading = false;
+            for path in mistyped {
+                let pointer = tree::pointer_of(&path);
+                let Some(first) = tree.pointer(&pointer) else { continue };
+                let is_first_reading = !untried.contains_key(&path);
+                let conversions =
+                    untried.entry(path.clone()).or_insert_with(|| convert(&pointer, first).into_iter());
+
+                // As for the model of a reader, `123` may be a text and `0.50` a number (CF-11).
+                if is_first_reading && tree::copy_value(&mut tree, alternative, &path) {
+                    has_new_reading = true;
+                } else if let Some((value, next)) = tree.pointer_mut(&pointer).zip(conversions.next()) {
+                    *value = next;
+                    has_new_reading = true;
+                }
+            }
+            if !has_new_reading {
+                return Ok(faults);
+            }
+        }
+    }
+}
+
+/// A violation of a schema, without the value.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Fault {
+    pub text: String,
+    /// The place of the value, such as `limits/rps`.
+    pub path: String,
+    pub kind: FaultKind,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum FaultKind {
+    /// The object lacks this key.
+    Missing(String),
+    /// The object has keys that it must not have.
+    Surplus,
+    /// A text stands in place of a list or an object.
+    NoDocument,
+    Other,
+}
+
+impl Fault {
+    fn of(error: &ValidationError<'_>) -> Self {
+        let needs =
+            |wanted| matches!(error.kind(), Kind::Type { kind: TypeKind::Single(only) } if *only == wanted);
+        let kind = match error.kind() {
+            Kind::Required { property } => FaultKind::Missing(slots::written_text(property)),
+            Kind::AdditionalProperties { .. } => FaultKind::Surplus,
+            _ if error.instance().is_string() && (needs(JsonType::Array) || needs(JsonType::Object)) => {
+                FaultKind::NoDocument
+            }
+            _ => FaultKind::Other,
+        };
+        Self { text: describe(error), path: path_of(error), kind }
+    }
+}
+
+impl fmt::Display for Fault {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} path={:?}", self.text, self.path)
     }
 }
 
@@ -206,7 +313,7 @@ fn path_of(error: &ValidationError<'_>) -> String {
     error.instance_path().as_str().trim_start_matches('/').replace("~0", "~")
 }
 
-/// Describes a fault and its path, without the value.
+/// Describes a fault without the value.
 fn describe(error: &ValidationError<'_>) -> String {
     let fault = match error.kind() {
         // The library would list the elements.
@@ -220,9 +327,9 @@ fn describe(error: &ValidationError<'_>) -> String {
     let may_need_number =
         matches!(error.kind(), Kind::Type { .. } | Kind::Constant { .. } | Kind::Enum { .. });
     if may_need_number && error.instance().as_str().is_some_and(is_ambiguous_octal) {
-        return format!("{fault}; {OCTAL_ADVICE} path={:?}", path_of(error));
+        return format!("{fault}; {OCTAL_ADVICE}");
     }
-    format!("{fault} path={:?}", path_of(error))
+    fault
 }
 
 /// Returns whether a ciphertext is the cause of a fault. Its value was checked before the encryption.
@@ -243,8 +350,8 @@ fn is_about_ciphertext(error: &ValidationError<'_>) -> bool {
 fn collect(
     error: &ValidationError<'_>,
     secrets: &BTreeSet<String>,
-    faults: &mut BTreeSet<String>,
-    mistyped: &mut Vec<String>,
+    faults: &mut BTreeSet<Fault>,
+    mistyped: &mut BTreeSet<String>,
 ) {
     if is_about_ciphertext(error) {
         return;
@@ -265,8 +372,8 @@ fn collect(
         }
     }
 
-    // The other reading turns a text into a number or a boolean, or the reverse. It fixes only a mismatch of that kind.
-    let is_other_type = |choice: &Value| choice.is_string() != error.instance().is_string();
+    // Another reading gives the value another type, so it fixes only a mismatch of that kind.
+    let is_other_type = |choice: &Value| discriminant(choice) != discriminant(error.instance().as_ref());
     let may_fit = match error.kind() {
         Kind::Type { .. } => true,
         Kind::Constant { expected_value } => is_other_type(expected_value),
@@ -274,7 +381,7 @@ fn collect(
         _ => false,
     };
     if may_fit {
-        mistyped.push(path_of(error));
+        mistyped.insert(path_of(error));
     }
 
     // The names within a secret are secret too, as in a map of tokens.
@@ -285,8 +392,12 @@ fn collect(
     }
     let mut parents = at.match_indices('/').map(|(end, _)| &at[..end]);
     let fault = match parents.find(|parent| secrets.contains(*parent)) {
-        Some(secret) => format!("a part of the secret is invalid path={:?}", secret.trim_start_matches('/')),
-        None => describe(error),
+        Some(secret) => Fault {
+            text: "a part of the secret is invalid".to_owned(),
+            path: secret.trim_start_matches('/').to_owned(),
+            kind: FaultKind::Other,
+        },
+        None => Fault::of(error),
     };
     faults.insert(fault);
 }
@@ -299,8 +410,10 @@ pub(crate) fn is_secret(schema: &Value) -> bool {
 
 /// Visits each value with each subschema that may apply to it, in all branches. So it finds the secrets of invalid
 /// values too, and its steps bound the work of a validation.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Walk {
+    /// Selects the subschemas whose values are collected.
+    is_marked: fn(&Value) -> bool,
     steps: usize,
     /// Estimate of the memory of a validation in which everything fails.
     fault_bytes: usize,
@@ -308,9 +421,20 @@ pub(crate) struct Walk {
     found: BTreeSet<String>,
 }
 
+impl Default for Walk {
+    fn default() -> Self {
+        Self::marking(is_secret)
+    }
+}
+
 impl Walk {
-    /// Returns the JSON pointers of the secrets in `tree`. Fails once all calls together have taken too many steps.
-    pub fn secrets(&mut self, schema: &Value, tree: &Value) -> Result<BTreeSet<String>> {
+    /// Returns a walk that looks for another mark than that of secrets.
+    pub fn marking(is_marked: fn(&Value) -> bool) -> Self {
+        Self { is_marked, steps: 0, fault_bytes: 0, patterns: HashMap::new(), found: BTreeSet::new() }
+    }
+
+    /// Returns the JSON pointers of the marked values in `tree`. Fails once all calls together have taken too many steps.
+    pub fn marked(&mut self, schema: &Value, tree: &Value) -> Result<BTreeSet<String>> {
         self.visit(schema, schema, tree, "", 0)?;
         Ok(std::mem::take(&mut self.found))
     }
@@ -331,7 +455,7 @@ impl Walk {
         if self.fault_bytes <= FAULTS_BYTES_MAX {
             self.fault_bytes = self.fault_bytes.saturating_add(fault_bytes(schema, at));
         }
-        if is_secret(schema) {
+        if (self.is_marked)(schema) {
             self.found.insert(at.to_owned());
         }
 
@@ -459,6 +583,42 @@ mod tests {
                 assert_eq!(refusal.contains("0o400"), is_ambiguous, "{refusal}");
             }
         }
+    }
+
+    #[test]
+    fn cf_15_each_draft_checks_formats_and_refuses_nothing_that_a_model_accepts() {
+        let formats: [(&str, &[&str], &[&str]); 8] = [
+            ("uri", &["https://bücher.example/a b", "redis://:p@h"], &["not a url", "example.com/a:b"]),
+            ("duration", &["30", "0.50", "PT1M", "-P1D", "01:30:00", "30s"], &["soon"]),
+            ("timedelta", &["30", "PT1M", "1 day, 01:30:00", "2d"], &["30s", "d"]),
+            (
+                "date-time",
+                &["2027-01-10", "2027-01-10 08:00", "1800000000"],
+                &["2027-13-01T00:00:00Z", "now"],
+            ),
+            ("time", &["08:00", "08:00:01.5Z", "3600"], &["25:00", "8am"]),
+            (
+                "uuid",
+                &["urn:uuid:00000000-0000-0000-0000-00000000000a", "0123456789abcdef0123456789ABCDEF"],
+                &["0-1"],
+            ),
+            ("ipv4", &["10.0.0.1"], &["10.0.0"]),
+            ("email", &["Kim <kim@example.com>"], &["kim"]),
+        ];
+        for draft in
+            ["https://json-schema.org/draft/2020-12/schema", "http://json-schema.org/draft-07/schema#"]
+        {
+            for (format, valid, invalid) in formats {
+                let schema = json!({ "$schema": draft, "properties": { "k": { "type": "string", "format": format } } });
+                valid.iter().for_each(|text| assert_eq!(fault(&schema, &[("k", text)]), "", "{text}"));
+                invalid
+                    .iter()
+                    .for_each(|text| assert!(fault(&schema, &[("k", text)]).contains(format), "{text}"));
+            }
+        }
+
+        let timeout = json!({ "properties": { "k": { "type": "string", "format": "duration" } } });
+        assert_eq!(fault(&timeout, &[("k.json", "30")]), "");
     }
 
     #[test]

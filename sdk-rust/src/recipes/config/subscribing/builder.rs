@@ -12,6 +12,7 @@ use super::batches::RollingRestart;
 use super::cache::Cache;
 use super::delivery::Delivery;
 use super::model::{Refusal, Validate};
+use super::model_keeper::OwnModel;
 use super::reader::{ConfigWatch, Shared};
 use super::task::ConfigTask;
 use crate::client::Client;
@@ -102,6 +103,8 @@ pub struct ConfigOptions {
     pub as_written: bool,
     /// File with the private age keys that decrypt secrets; `FOLKMOOT_AGE_KEY_FILE` by default.
     pub age_key_file: Option<PathBuf>,
+    /// See [`ConfigBuilder::json_schema`].
+    pub json_schema: Option<String>,
 }
 
 /// Options for reading a namespace as a typed configuration.
@@ -182,6 +185,16 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigBuilder<T> {
     /// Without this call, the profiles in `spring.profiles.active` are active, or else the profile `default`.
     pub fn profile(mut self, name: impl Into<String>) -> Self {
         self.options.profiles.push(name.into());
+        self
+    }
+
+    /// Reports the JSON Schema of `T`, such as that of `schemars::schema_for!`. The command line and the console then list
+    /// its settings, and refuse a value that violates it. The reader itself doesn't use it.
+    ///
+    /// Mark a secret with `"writeOnly": true`, so that its default isn't reported. Mark a field with
+    /// `"x-unchecked": true` if it accepts more than its schema says, as with `deserialize_with`.
+    pub fn json_schema(mut self, schema: impl Into<String>) -> Self {
+        self.options.json_schema = Some(schema.into());
         self
     }
 
@@ -404,7 +417,9 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigBuilder<T> {
         };
         let selection = Selection::new(reading, self.options.profiles.clone())?;
 
-        let ConfigOptions { extends, cache_dir, debounce, id, labels, age_key_file, .. } = self.options;
+        let ConfigOptions { extends, cache_dir, debounce, id, labels, age_key_file, json_schema, .. } =
+            self.options;
+        let model = json_schema.map(|schema| OwnModel { schema, profiles: self.options.profiles.clone() });
         let mut keys = self.keys;
         keys.file = age_key_file.or(keys.file);
 
@@ -438,6 +453,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigBuilder<T> {
 
         Ok(ConfigTask {
             identity,
+            model,
             keys,
             has_seen_secrets: Arc::default(),
             has_public_reasons: self.has_public_reasons,

@@ -10,6 +10,7 @@ mod fallbacks;
 mod feed;
 mod layer;
 pub(super) mod model;
+mod model_keeper;
 pub(super) mod reader;
 mod reason;
 mod recorder;

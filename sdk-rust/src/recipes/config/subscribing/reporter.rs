@@ -9,6 +9,7 @@ use tokio::sync::{oneshot, watch};
 use super::batch_wait::{BatchWait, Position};
 use super::batches::{RollingRestart, grants_claim};
 use super::feed::Received;
+use super::model_keeper::{ModelKeeper, OwnModel};
 use super::recorder::{Recorder, has_unseen_failure};
 use super::status::Statuses;
 use super::task::ConfigTask;
@@ -67,6 +68,8 @@ pub(super) struct Reporter {
     namespaces: Vec<String>,
     identity: Identity,
     session: Option<Session>,
+    model: Option<OwnModel>,
+    keeper: Option<ModelKeeper>,
     notice: fn(&str),
     /// The namespaces for which the missing permission has caused a warning.
     denied: BTreeSet<String>,
@@ -87,6 +90,9 @@ impl Reporter {
             namespaces: task.namespaces.clone(),
             identity,
             session: None,
+            // Plain keys have no reports, and the model says nothing about a namespace that the reader only extends.
+            model: task.model.clone().filter(|_| task.namespaces.last().is_some_and(|own| !is_plain(own))),
+            keeper: None,
             notice: task.notice,
             denied: BTreeSet::new(),
             restart: task.restart,
@@ -319,6 +325,7 @@ impl Reporter {
             }
         }
 
+        self.keeper = None;
         if let Some(session) = self.session {
             // If the revocation fails, the lease expires.
             let _ = session.close().await;
@@ -362,12 +369,17 @@ impl Reporter {
                 return Err(error);
             }
             self.session = None;
+            self.keeper = None;
             self.requeue();
         }
         let lease = match &self.session {
             Some(session) => session.lease(),
             None => self.session.insert(self.client.session().ttl(TTL).internal().open().await?).lease(),
         };
+        if let Some(model) = self.model.as_ref().filter(|_| self.keeper.is_none()) {
+            let keeper = ModelKeeper::start(&self.client, &self.namespaces, model, lease, self.notice);
+            self.keeper = Some(Box::pin(keeper).await?);
+        }
 
         let mut is_permitted = false;
         let mut position = None;
@@ -375,6 +387,7 @@ impl Reporter {
             let mut report = self.content(progress, index);
             if index == own_index {
                 report.version.clone_from(&progress.version);
+                report.model = self.keeper.as_ref().map(|keeper| keeper.digest.clone()).unwrap_or_default();
             }
 
             // A key that ends with a slash and its lease would count as a lock.
@@ -400,6 +413,7 @@ impl Reporter {
         // No report is on the lease, so it need not be kept alive.
         if !is_permitted {
             self.session = None;
+            self.keeper = None;
         }
         Ok(position)
     }

@@ -12,6 +12,7 @@ use super::builder::Source;
 use super::cache::{Cache, Cached};
 use super::feed::Received;
 use super::model::{self, Validate};
+use super::model_keeper::OwnModel;
 use super::reader::Loaded;
 use super::reason::Reason;
 use crate::client::Client;
@@ -88,6 +89,7 @@ pub(super) struct ConfigTask<T> {
     pub debounce: Option<Duration>,
     /// `None` for a passive reader.
     pub identity: Option<Identity>,
+    pub model: Option<OwnModel>,
     pub confirms_manually: bool,
     pub restart: Option<RollingRestart>,
     pub is_once: bool,
@@ -107,6 +109,7 @@ impl<T> Clone for ConfigTask<T> {
             cache: self.cache.clone(),
             keys: self.keys.clone(),
             identity: self.identity.clone(),
+            model: self.model.clone(),
             ..*self
         }
     }

@@ -124,7 +124,7 @@ public final class ConfigBuilder<T> {
 
     public CompletableFuture<ConfigWatch<T>> openAsync() {
         var options = new ConfigOptions(List.copyOf(bases), cacheDir, initialTimeout, debounce, id, labels,
-                List.copyOf(profiles), asSpringProperties, asWritten, ageKeyFile);
+                List.copyOf(profiles), asSpringProperties, asWritten, ageKeyFile, null);
         // Spring has its own rules for octal numbers.
         Decoder<T> reading = asSpringProperties ? decoder : new OctalDecoder<>(decoder, asWritten);
         long check = register(reading, validator, true);
