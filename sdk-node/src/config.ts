@@ -7,14 +7,9 @@ import * as check from './check.js'
 import { errorOf, type FolkmootError } from './errors.js'
 import { allWithJson, parseJson, withJson } from './json.js'
 import { warn } from './log.js'
+import { isStandard, jsonSchemaOf, type Parser, parseFunction, reportedSchema } from './model.js'
 import type { ItemChange, ReaderStatus, Release } from './status.js'
 import { Stream, type StreamOptions } from './stream.js'
-
-/**
- * Converts parsed JSON to a typed value, or throws. It is either a function or an object with a `parse` method, such as
- * a zod schema. It may be called more than once for the same configuration.
- */
-export type Parser<T> = ((value: unknown) => T) | { parse(value: unknown): T }
 
 /** Options of a typed configuration. */
 export interface ConfigOptions<T> extends CallOptions {
@@ -104,18 +99,12 @@ function labelsOf(labels: unknown = {}): Record<string, string> {
   return Object.fromEntries(pairs.map(([name, value]) => [name, check.text(`labels.${name}`, value)]))
 }
 
-/** A model of the Standard JSON Schema interface, which zod implements. */
-interface Model {
-  '~standard'?: { jsonSchema?: { input(options: { target: string }): object } }
-}
-
 function schemaText(schema: unknown): string | undefined {
   if (schema === null || typeof schema === 'string') return schema ?? undefined
   if (kind(schema) === 'Object' && !Object.keys(schema as object).includes('~standard'))
     return JSON.stringify(schema)
-  const converter = (schema as Model | undefined)?.['~standard']?.jsonSchema
-  // The input of a model may omit the fields that have defaults.
-  if (converter) return JSON.stringify(converter.input({ target: 'draft-2020-12' }))
+  const text = jsonSchemaOf(schema)
+  if (text) return text
   throw new TypeError(`schema must be JSON Schema, or a model of zod 4.2 or newer; got ${kind(schema)}`)
 }
 
@@ -308,6 +297,9 @@ export class Config {
    * Reads the namespace as a typed value, and keeps it up to date. Rejects if neither the store, the cache nor
    * another reader has a valid configuration.
    *
+   * The reader reports a model that has a JSON Schema, as those of zod 4.2 do. The command line and the console then
+   * refuse a value that does not fit it.
+   *
    * The parser receives an integer as a `number` if that is exact (`Number.isSafeInteger`), and otherwise as
    * a `bigint`. A parser that does not accept a `bigint`, such as zod's `z.number()`, rejects the
    * configuration.
@@ -343,6 +335,7 @@ export class Config {
       debounceMs: check.maybe(options?.debounceMs, (time) => check.millis('debounceMs', time)),
       id: check.maybe(options?.id, (id) => check.text('id', id)),
       labels: labelsOf(options?.labels),
+      jsonSchema: reportedSchema(parser),
     }
     const onRequest = (request: native.CheckRequest) => void checkCandidate(request, values, validate)
     const onApply =
@@ -452,14 +445,8 @@ class Values<T> {
   readonly #known = new Map<number, T>()
 
   constructor(parser: Parser<T>) {
-    this.isSchema = typeof parser !== 'function'
-    if (typeof parser === 'function') {
-      this.#parse = parser
-    } else if (typeof (parser as { parse?: unknown } | undefined)?.parse === 'function') {
-      this.#parse = (tree) => parser.parse(tree)
-    } else {
-      throw new TypeError('parser must be a function or an object with a method parse')
-    }
+    this.isSchema = typeof parser !== 'function' || isStandard(parser)
+    this.#parse = parseFunction(parser)
   }
 
   of(document: native.Document): T {

@@ -28,7 +28,6 @@ export type {
   ItemValue,
   LookupOptions,
   NameKind,
-  Parser,
   PublishOptions,
 } from './config.js'
 export { type Election, type Leader, type LeaderEvent, Leadership, type LeadOptions } from './election.js'
@@ -81,6 +80,7 @@ export {
 } from './kv.js'
 export { Lifecycle, type LifecycleOptions, type RunOptions, type ServeOptions } from './lifecycle.js'
 export type { LogFields, Logger } from './log.js'
+export type { Parser, StandardModel } from './model.js'
 export { type Contender, LockGuard, type LockOptions, type Mutex, type MutexOptions } from './mutex.js'
 export type {
   ClaimOptions,

@@ -7,11 +7,12 @@ import { advertisedHost } from './address.js'
 import { atOnce, call, kind } from './call.js'
 import * as check from './check.js'
 import { Client } from './client.js'
-import type { ConfigOptions, ConfigReader, Parser } from './config.js'
+import type { ConfigOptions, ConfigReader } from './config.js'
 import { Leadership, type LeadOptions } from './election.js'
 import { perform } from './held.js'
 import { GracefulServer } from './http-server.js'
 import { checkLogger, info, type Logger, useLogger, warn } from './log.js'
+import { type Parser, parseFunction } from './model.js'
 import { type ConsumeOptions, type JobOptions, type Message, Tick } from './recipes.js'
 import type { NewInstance, RegisterOptions, Registration } from './registry.js'
 import { standIn } from './stand-ins.js'
@@ -247,7 +248,7 @@ export class Lifecycle<T = unknown> implements AsyncDisposable {
     this.#unstarted.end()
 
     const old = (this.#testConfig ?? this.#reader)?.current
-    const current = typeof config === 'function' ? config(values) : config.parse(values)
+    const current = parseFunction(config)(values)
     this.#testConfig = { current }
     await configOptions?.onChange?.(old, current)
   }

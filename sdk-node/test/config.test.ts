@@ -322,10 +322,86 @@ test('a wait names a changed value that no schema takes', async () => {
       'unused',
       path,
       '2',
+      '--force',
       '--wait',
     ])
 
   assert.match((await set('db.sise')).stderr, /no reader uses .*db\.sise/)
   assert.doesNotMatch((await set('db.size')).stderr, /no reader uses/)
+  reader.close()
+})
+
+/** Runs `config set`, and resolves with its exit code and its messages. */
+const setValue = (...words: string[]) =>
+  promisify(execFile)(BINARY, [
+    `--endpoints=${store.endpoint}`,
+    '--command-timeout=60s',
+    'config',
+    'set',
+    ...words,
+  ]).then(
+    ({ stderr }) => ({ code: 0, stderr }),
+    (error: { code: number; stderr: string }) => error,
+  )
+
+test('CF-29: the command line refuses nothing that a zod model accepts', async () => {
+  const fields = {
+    integer: z.int().max(10),
+    coerced: z.coerce.number().max(10).default(1).describe('Converted'),
+    flag: z.stringbool(),
+    truthy: z.coerce.boolean(),
+    caught: z.number().catch(1),
+    split: z.preprocess((text) => String(text).split(','), z.array(z.string())),
+    trimmed: z.string().trim().max(1),
+    caseless: z.string().regex(/^YES$/i),
+    url: z.url(),
+    moment: z.coerce.date(),
+    local: z.iso.datetime({ local: true }),
+    level: z.enum(['yes', 'no']),
+    open: z.looseObject({ b: z.number().optional() }),
+    either: z.xor([z.number().catch(1), z.never()]),
+  }
+  const reader = await client.config('zod').typed(z.object(fields).partial())
+
+  for (const value of [
+    7,
+    0.5,
+    true,
+    null,
+    '',
+    '7',
+    ' 7 ',
+    '0x7',
+    'yes',
+    'https://bücher.example/a b',
+    '2027-01-10T08:00',
+    { a: 1 },
+  ]) {
+    const accepted = Object.entries(fields).filter(([, field]) => field.safeParse(value).success)
+    const text = JSON.stringify(Object.fromEntries(accepted.map(([name]) => [name, value])))
+    const { code, stderr } = await setValue('zod', '_.json', text, '--dry-run')
+    assert.equal(code, 0, `${text} ${stderr}`)
+  }
+  for (const name of ['integer', 'coerced', 'url', 'level']) {
+    assert.match(
+      (await setValue('zod', name, 'not right')).stderr,
+      new RegExp(`would reject this: ${name} is not`),
+    )
+  }
+  reader.close()
+})
+
+test('CF-29: any Standard Schema is a model', async () => {
+  // Like one of ArkType, it is a function that doesn't throw.
+  const { validate, jsonSchema } = z.object({ rps: z.int().default(1) })['~standard']
+  const model = Object.assign(() => 'errors', { '~standard': { vendor: 'other', validate, jsonSchema } })
+  const reader = await client.config('standard').typed(model)
+  assert.deepEqual(reader.current, { rps: 1 })
+
+  assert.match((await setValue('standard', 'rps', 'many')).stderr, /would reject this: rps /)
+  assert.match(
+    (await setValue('standard', 'rps', 'many', '--force', '--wait')).stderr,
+    /rejected the release.*rps/,
+  )
   reader.close()
 })

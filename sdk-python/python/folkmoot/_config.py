@@ -12,6 +12,7 @@ from . import _convert as conv
 from . import _encode as enc
 from . import _native as native
 from ._call import Call, run, same, settle
+from ._model import reported_schema
 from ._requests import lookup, publication
 from ._scope import Acquire, Held, MaybeAwaitable, callback_loop
 from ._stream import Stream
@@ -284,7 +285,8 @@ class Config:
         ``model`` is a pydantic model, a dataclass, or a callable that converts a dictionary. A configuration
         that does not fit it, or that ``validate(old, new)`` rejects, is not used: the last valid one remains.
         If the first one is invalid, the reader tries the stable release, or else its cache.
-        If that fails too, the call raises ``Rejected`` or ``InvalidConfig``.
+        If that fails too, the call raises ``Rejected`` or ``InvalidConfig``. The reader reports a pydantic
+        model or a dataclass, so that the command line and the console refuse a value that does not fit it.
 
         ``on_change(old, new)`` puts each valid configuration into effect, and the first one, with ``None`` as
         ``old``, before this call returns. An exception rejects the release, and the callback then receives
@@ -299,7 +301,7 @@ class Config:
         Rollouts select the reader by its ``labels`` and its ``id``, which is the instance id by default.
         ``age_key_file`` has the private keys that decrypt secrets; ``FOLKMOOT_AGE_KEY_FILE`` by default.
         """
-        selection = enc.texts(extends, "extends"), enc.texts(profiles, "profiles")
+        selection = enc.texts(extends, "extends"), enc.texts(profiles, "profiles"), reported_schema(model)
         paths = enc.folder(cache_dir, "cache_dir"), enc.folder(age_key_file, "age_key_file")
         patience = enc.optional_seconds(initial_timeout, "initial_timeout", zero=False)
         pause = enc.optional_seconds(debounce, "debounce")
