@@ -7,12 +7,13 @@ use clap::ArgMatches;
 use clap::error::ErrorKind;
 
 /// The commands whose results have columns.
-const WITH_TABLE: [&str; 25] = [
+const WITH_TABLE: [&str; 26] = [
     "alarm list",
     "backup list",
     "config history",
     "config list",
     "config readers",
+    "config settings",
     "context list",
     "endpoint",
     "environment list",

@@ -126,7 +126,7 @@ impl Names {
 async fn config_namespaces(store: &Client, start: &str) -> folkmoot_client::Result<Vec<String>> {
     let folders = store.folders("config/").await?.into_iter().filter(|name| name.starts_with(start));
     let if_existing = async |name: String| {
-        let exists = store.config(&name).exists().await?;
+        let exists = store.config(&name).is_in_use().await?;
         folkmoot_client::Result::Ok(exists.then_some(name))
     };
 

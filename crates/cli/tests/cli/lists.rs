@@ -8,12 +8,13 @@ use serde_json::{Value, json};
 use crate::support::{Server, eventually, failure, folkmoot, post, run, spawn, text};
 
 /// Each command that lists, with its header. `URL` stands for the destination of backups.
-const LISTS: [(&str, &str); 25] = [
+const LISTS: [(&str, &str); 26] = [
     ("alarm list", "MEMBER ALARM"),
     ("backup list URL", "TIME REVISION SIZE NAME"),
     ("config history shop", "RELEASE TIME AUTHOR KIND STATE ITEMS MESSAGE"),
     ("config list", "NAMESPACE RELEASE TIME AUTHOR KIND READERS"),
     ("config readers shop", "ID USER PROCESS LABELS RELEASE STATE REASON"),
+    ("config settings shop", "NAME TYPE DEFAULT PUBLISHED RUNNING DESCRIPTION"),
     ("context list", "NAME CURRENT ENDPOINTS USER ENVIRONMENT"),
     ("endpoint hashkv", "ENDPOINT HASH HASH REVISION"),
     ("endpoint health", "ENDPOINT HEALTH TOOK ERROR"),

@@ -10,6 +10,7 @@ mod folder;
 pub mod literals;
 mod publish;
 mod read;
+mod settings;
 mod status;
 mod wait;
 
@@ -56,6 +57,7 @@ enum ConfigCommand {
     Status(status::StatusCommand),
     #[command(flatten)]
     Encryption(encryption::EncryptionCommand),
+    Settings(settings::SettingsArgs),
     Copy(copy::CopyArgs),
     Diff(diff::DiffArgs),
     Exec(exec::ExecArgs),
@@ -72,6 +74,7 @@ impl ConfigArgs {
             ConfigCommand::Publish(command) => command.run(context).await,
             ConfigCommand::Status(command) => command.run(context).await,
             ConfigCommand::Encryption(command) => command.run(context).await,
+            ConfigCommand::Settings(args) => args.run(context).await,
             ConfigCommand::Copy(args) => args.run(context).await,
             ConfigCommand::Diff(args) => args.run(context).await,
             ConfigCommand::Exec(args) => args.run(context).await,

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use clap::{ArgGroup, Args, Subcommand};
 use folkmoot_client::Client;
 use folkmoot_client::recipes::config::{
-    Config, Lookup, Publish, Release, ReleaseAction, ReleaseKind, Secrets,
+    Config, Lookup, ModelCheck, Publish, Release, ReleaseAction, ReleaseKind, Secrets,
 };
 use serde_json::{Value, json};
 
@@ -25,7 +25,8 @@ pub(super) enum PublishCommand {
     /// of that file. A name that ends in a format's suffix, has a slash or exists is an item.
     ///
     /// Rejects a value that does not parse or violates the schema, and an item that contradicts another
-    /// one, such as limits/rps if limits.json contains rps.
+    /// one, such as limits/rps if limits.json contains rps. Without --force, it also rejects a value or a
+    /// name that the models of all running readers would; `config settings` lists what they take.
     ///
     /// Also rejects the change if the namespace was modified since --rev, or
     /// since this command began to read --file: an edit in a pipeline does not overwrite another
@@ -276,8 +277,8 @@ pub(super) struct ChangeArgs {
     keep: Option<u16>,
     #[command(flatten)]
     pub preview: PreviewArgs,
-    /// Overwrite concurrent changes (experimental)
-    #[arg(long, conflicts_with = "rev")]
+    /// Publish what the readers' models reject or don't know; without --rev, also overwrite concurrent changes
+    #[arg(long)]
     force: bool,
 }
 
@@ -415,8 +416,8 @@ impl PublishCommand {
 }
 
 impl ChangeArgs {
-    /// Adds the options to `publish`, and publishes or previews it. Without `--force`, it fails if the namespace was
-    /// modified after `--rev`, or else after `revision`.
+    /// Adds the options to `publish`, and publishes or previews it. It fails if the namespace was modified after
+    /// `--rev`, or else, without `--force`, after `revision`.
     pub async fn run(
         self,
         context: &Context,
@@ -442,7 +443,8 @@ impl ChangeArgs {
         if let Some(file) = &self.schema {
             publish = publish.schema(Some(&content(file)?));
         }
-        self.preview.run(context, config, publish, &self.release).await
+        let check = if self.force { ModelCheck::Warn } else { ModelCheck::RefuseUnanimous };
+        self.preview.run(context, config, publish.model_check(check), &self.release).await
     }
 }
 

@@ -65,8 +65,11 @@ impl StatusCommand {
 async fn namespaces(context: &Context, store: &Client) -> Result<()> {
     let mut rows = Vec::new();
     let mut documents = Vec::new();
-    for name in store.configs().await? {
+    for name in store.folders("config/").await? {
         let config = store.config(&name);
+        if !config.is_in_use().await? {
+            continue;
+        }
         // One damaged namespace must not hide the others.
         let releases = config.newest_releases(1).await.unwrap_or_else(|error| {
             note(error.message());
