@@ -257,6 +257,25 @@ export type Configuration = {
   releases: Release[]
   rollout: Release | null
   readers: Reader[]
+  /** Whether one of them reports a model. */
+  has_model: boolean
+}
+export type Setting = {
+  name: string
+  kind: 'text' | 'integer' | 'number' | 'boolean' | 'choice' | 'document'
+  /** Empty if no model declares it. */
+  type: string
+  choices: string[]
+  description: string
+  default: string | null
+  is_required: boolean
+  is_secret: boolean
+  published: string | null
+  is_inherited: boolean
+  is_rejected: boolean
+  running: { value: string | null; readers: number; is_outdated: boolean }[]
+  /** The JSON item that can hold a list or a map. */
+  item: string | null
 }
 export type ConfigurationState = {
   release: Pick<Release, 'number' | 'message' | 'time_ms' | 'author'> | null
@@ -281,10 +300,12 @@ export type Audience = { labels: Record<string, string>; percent?: number }
 export type Publication = Audience & {
   namespace: string
   items: Record<string, string | null>
-  value?: { item: string; path: string; profile: string | null; text: string | null }
+  value?: { item?: string; path: string; profile: string | null; text: string | null }
   schema?: string
   based_on: number
   message: string
+  /** Publishes in spite of the readers' models, which otherwise refuse with `REJECTED`. */
+  force?: boolean
 }
 
 type Rows<T> = { rows: T[]; unreadable: number; is_partial: boolean; is_loading: boolean; has_only_counts: boolean }
@@ -323,17 +344,26 @@ export type Calls = {
   'config/list': [object, { names: string[]; is_partial: boolean }]
   'config/states': [{ filter: string }, States<ConfigurationState>]
   'config/values': [{ namespace: string; reveal: boolean }, { values: ConfigurationValue[]; is_partial: boolean }]
+  'config/settings': [
+    { namespace: string; reveal: boolean },
+    { settings: Setting[]; has_model: boolean; is_partial: boolean },
+  ]
   'config/get': [{ namespace: string; reveal: boolean }, Configuration]
   'config/diff': [{ namespace: string; before?: number; after: number; reveal: boolean }, ItemChange[]]
   'config/review': [
-    { namespace: string; action: 'promote' | 'abort' | { rollback: number }; reveal: boolean },
+    { namespace: string; action: 'promote' | 'abort' | 'undo' | { rollback: number }; reveal: boolean },
     ItemChange[],
   ]
   'config/preview': [Publication, null]
   'config/publish': [Publication, Release | null]
   'config/delete': [{ namespace: string; seen: string }, null]
   'config/conclude': [
-    { namespace: string; seen: string; message: string; action: 'promote' | 'abort' | 'retry' | { rollback: number } },
+    {
+      namespace: string
+      seen: string
+      message: string
+      action: 'promote' | 'abort' | 'undo' | 'retry' | { rollback: number }
+    },
     Release | null,
   ]
   'environments/list': [{ ranges: Range[] | null }, { names: string[]; is_partial: boolean }]

@@ -13,6 +13,8 @@ export type Field = {
   options?: string[]
   isOptional?: boolean
   isPassword?: boolean
+  /** Makes it a field for numbers. */
+  step?: string
 }
 
 /** A change that a dialog explains before it runs. `F` names the fields of its form. */
@@ -27,7 +29,9 @@ export type Action<F extends string = string> = {
   changes?: ItemChange[] | Promise<ItemChange[]>
   /** Returns the command that does the same. */
   command?(values: Record<F, string>): string
-  run(values: Record<F, string>): unknown
+  /** Whether the user may repeat it with `force` after the error `REJECTED`. */
+  canForce?: boolean
+  run(values: Record<F, string>, force: boolean): unknown
   /** The message after a success. */
   done?: string
 }

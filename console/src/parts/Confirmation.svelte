@@ -17,6 +17,9 @@
   )
   let error = $state.raw<Failure>()
   let isRunning = $state(false)
+  /** The form at the last attempt. Only what has been checked may be forced. */
+  let attempted = $state('')
+  const mayForce = $derived(action.canForce && error?.code === 'REJECTED' && attempted === JSON.stringify(values))
 
   const ownPlace = environment() ? `In environment ${environment()}` : 'Outside environments'
   const place = action.isClusterWide ? 'For the whole cluster' : ownPlace
@@ -25,12 +28,13 @@
     if (app.action === action) app.action = undefined
   }
 
-  async function onsubmit(event: Event) {
+  async function onsubmit(event: Event, force = false) {
     event.preventDefault()
+    attempted = JSON.stringify(values)
     isRunning = true
     error = undefined
     try {
-      await action.run(values)
+      await action.run(values, force)
       onclose()
       app.completed = { message: action.done ?? '' }
     } catch (thrown) {
@@ -64,6 +68,16 @@
           <select data-focus required bind:value={values[name]}>
             {#each field.options as option}<option value={option}>{option}</option>{/each}
           </select>
+        {:else if field.step}
+          <!-- A binding would round the text to a number. -->
+          <input
+            data-focus
+            required
+            type="number"
+            step={field.step}
+            value={field.value}
+            oninput={({ currentTarget }) => (values[name] = currentTarget.value)}
+          />
         {:else}
           <input
             data-focus
@@ -80,6 +94,9 @@
     {#if action.command}<Command text={action.command(values)} />{/if}
     <Problem {error} />
     <div class="row">
+      {#if mayForce}
+        <button type="button" onclick={(event) => onsubmit(event, true)}>{action.button} anyway</button>
+      {/if}
       <span class="grow"></span>
       <button type="button" data-focus={action.isDangerous || undefined} disabled={isRunning} onclick={onclose}>
         Cancel

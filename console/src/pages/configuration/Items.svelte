@@ -71,10 +71,11 @@
       ...releaseForm(config, draft.typed),
       changes,
       button: 'Publish',
-      async run({ message, readers }) {
+      canForce: true,
+      async run({ message, readers }, force) {
         // The next attempt must not fall back to all readers.
         drafts.configs.set(namespace, { ...draft, typed: { message, readers } })
-        await call('config/publish', publication(draft, readers, message))
+        await call('config/publish', { ...publication(draft, readers, message), force })
         drafts.configs.delete(namespace)
       },
       done: 'Published',

@@ -1,5 +1,6 @@
-<!-- @component One configuration: its rollout, and the tabs for items, values, releases and readers. -->
+<!-- @component One configuration: its rollout, and the tabs for settings, items, values, releases and readers. -->
 <script lang="ts">
+  import { untrack } from 'svelte'
   import type { Configuration, Release } from '../../lib/api'
   import { app, call, confirm, here, mayWrite } from '../../lib/app.svelte'
   import { capital, count, sh, toKey } from '../../lib/format'
@@ -13,6 +14,7 @@
   import Items from './Items.svelte'
   import { countInstances, readerTones } from './readers'
   import Releases from './Releases.svelte'
+  import Settings from './Settings.svelte'
   import Values from './Values.svelte'
 
   const { namespace, trigger }: { namespace: string; trigger: Trigger } = $props()
@@ -21,7 +23,9 @@
   // svelte-ignore state_referenced_locally (the trigger never changes)
   const live = new Live('config/get', () => ({ namespace, reveal }), trigger)
   const mayPublish = $derived(mayWrite(`${prefix}head`))
-  const tab = $derived(app.params.get('tab') ?? 'items')
+  /** Decided once, so that a reader that starts or stops doesn't change the page. */
+  let firstTab = $state<string>()
+  const tab = $derived(app.params.get('tab') ?? (app.params.has('item') ? 'items' : firstTab))
   const urgency = ['rejected', 'lagging', 'current', 'gone']
 
   const conclude = ({ state, rollout }: Configuration, action: 'promote' | 'abort') =>
@@ -41,6 +45,28 @@
     const current = [rollout, releases.find(({ kind }) => kind !== 'rollout')]
     return current.find((release) => release?.state === 'failed' || release?.rejected_by)
   }
+
+  const undo = ({ state }: Configuration) =>
+    confirm({
+      title: 'Roll back',
+      text: 'Readers return to the values from before the rejected change.',
+      changes: call('config/review', { namespace, action: 'undo', reveal }),
+      button: 'Roll back',
+      command: () => sh`folkmoot config rollback ${namespace}`,
+      run: () => call('config/conclude', { namespace, seen: state, message: '', action: 'undo' }),
+      done: 'Rolled back',
+    })
+
+  $effect.pre(() => {
+    const config = live.data
+    if (!config) return
+    firstTab ??= config.has_model ? 'settings' : 'items'
+    // A success must not stand beside the failure that has followed it.
+    const isRejected = failedRelease(config) || config.readers.some(({ state }) => state === 'rejected')
+    untrack(() => {
+      if (isRejected && app.completed.message === 'Published') app.completed = { message: '' }
+    })
+  })
 
   const retry = ({ state }: Configuration, { number }: Release) =>
     confirm({
@@ -64,6 +90,13 @@
       done: 'Rollout changed',
     })
 </script>
+
+{#snippet rollBack(config: Configuration)}
+  <!-- A second rollback would publish the bad values again. -->
+  {#if mayPublish && config.releases.length > 1 && config.releases[0]?.kind !== 'rollback'}
+    <button class="small primary" onclick={() => undo(config)}>Roll back</button>
+  {/if}
+{/snippet}
 
 <Loaded from={live}>
   {#snippet children(config)}
@@ -94,21 +127,25 @@
           />
         </span>
         {#if mayPublish}<button class="small" onclick={() => retry(config, failed)}>Retry</button>{/if}
+        {@render rollBack(config)}
       </div>
     {:else if rejecting[0]}
-      <div class="notice bad">
-        <Status
-          tone="bad"
-          text="{count(countInstances(rejecting), 'reader')} rejected the newest release. {rejecting[0]
-            .id}: {rejecting[0].reason.slice(0, 300)}"
-        />
+      <div class="notice bad row">
+        <span class="grow">
+          <Status
+            tone="bad"
+            text="{count(countInstances(rejecting), 'reader')} rejected the newest release. {rejecting[0]
+              .id}: {rejecting[0].reason.slice(0, 300)}"
+          />
+        </span>
+        {@render rollBack(config)}
       </div>
     {/if}
     <nav class="row" aria-label="Configuration">
-      {#each ['items', 'values', 'releases', 'readers'] as const as name}
+      {#each ['settings', 'items', 'values', 'releases', 'readers'] as const as name}
         <a href={here({ tab: name })} aria-current={name === tab}>
           {capital(name)}
-          {#if name !== 'values'}<span class="tag">{config[name].length}</span>{/if}
+          {#if name !== 'values' && name !== 'settings'}<span class="tag">{config[name].length}</span>{/if}
         </a>
       {/each}
       <span class="grow"></span>
@@ -118,6 +155,8 @@
     </nav>
     {#if tab === 'releases'}
       <Releases {namespace} {config} {reveal} {mayPublish} />
+    {:else if tab === 'settings'}
+      <Settings {namespace} {config} {reveal} {mayPublish} {trigger} />
     {:else if tab === 'values'}
       <Values {namespace} {config} {reveal} {mayPublish} {trigger} />
     {:else if tab !== 'readers'}

@@ -30,8 +30,14 @@
   /** Returns a function that publishes the row's new text, unless the namespace changes from now on. */
   function publisher({ item, name, profile }: ConfigurationValue) {
     const request = { namespace, items: {}, based_on: config.revision }
-    return (text: string | null, { message, readers }: Form) =>
-      call('config/publish', { ...request, value: { item, path: name, profile, text }, message, ...audience(readers) })
+    return (text: string | null, { message, readers }: Form, force: boolean) =>
+      call('config/publish', {
+        ...request,
+        value: { item, path: name, profile, text },
+        message,
+        force,
+        ...audience(readers),
+      })
   }
 
   function edit(row: ConfigurationValue) {
@@ -43,7 +49,8 @@
       fields: { value: { label: 'Value', value: row.text, isOptional: true }, ...fields },
       button: 'Publish',
       command: (form) => sh`folkmoot config set ${namespace} ${row.name} ${form.value}` + options(row, form),
-      run: (form) => publish(form.value, form),
+      canForce: true,
+      run: (form, force) => publish(form.value, form, force),
       done: 'Published',
     })
   }
@@ -56,7 +63,8 @@
       button: 'Delete',
       isDangerous: true,
       command: (form) => sh`folkmoot config delete ${namespace} ${row.name}` + options(row, form),
-      run: (form) => publish(null, form),
+      canForce: true,
+      run: (form, force) => publish(null, form, force),
       done: 'Deleted',
     })
   }
@@ -71,7 +79,7 @@
       </header>
       <Table
         label="Values"
-        titles={['Name', 'Value', 'Item', 'Actions']}
+        titles={['Name', 'Published', 'Item', 'Actions']}
         rows={values.filter(({ name, text, item }) => matches(filter.value, name, text, item))}
         id={({ name, item, document, is_staged }) => `${item} ${document} ${is_staged} ${name}`}
         empty={values.length ? undefined : 'No values yet.'}

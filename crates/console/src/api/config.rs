@@ -8,7 +8,8 @@ use std::hash::{DefaultHasher, Hash, Hasher as _};
 
 use bytes::Bytes;
 use folkmoot_client::recipes::config::{
-    Config, ItemChange, Lookup, NameKind, Publish, ReaderCounts, Release, ReleaseAction, Secrets, Staged,
+    Config, ItemChange, Lookup, ModelCheck, NameKind, Publish, ReaderCounts, Release, ReleaseAction, Secrets,
+    Settings, Staged,
 };
 use folkmoot_client::{Client, ErrorKind};
 use serde::Deserialize;
@@ -49,7 +50,7 @@ async fn names(store: &Client, readable: &Readable) -> Result<(Vec<String>, bool
     for child in &children {
         let Ok(child) = str::from_utf8(&child.0[PREFIX.len()..]) else { continue };
         let Some(name) = child.strip_suffix('/') else { continue };
-        match store.config(name).exists().await {
+        match store.config(name).is_in_use().await {
             Ok(true) => names.push(name.to_owned()),
             Ok(false) => {}
             Err(error) if error.kind() == ErrorKind::PermissionDenied => {}
@@ -128,12 +129,14 @@ pub async fn get(caller: &Caller, Namespace { namespace, reveal }: Namespace) ->
     // In doubt, the page takes the precautions for encrypted secrets.
     let has_recipients = !config.recipients().await.is_ok_and(|recipients| recipients.is_empty());
     let readers = config.readers().await?;
+    let has_model = config.has_model().await?;
     let schema = schema
         .map(|text| if !reveal && schema_may_hold_secret(text.as_bytes()) { MASK.into() } else { text });
 
     Ok(json!({
         "items": items, "revision": revision, "schema": schema, "releases": releases, "rollout": rollout,
         "readers": readers, "state": state, "has_recipients": has_recipients, "staged_removals": staged_removals,
+        "has_model": has_model,
     }))
 }
 
@@ -183,6 +186,24 @@ pub async fn values(caller: &Caller, Namespace { namespace, reveal }: Namespace)
     }
     table.mark_removals(&changed);
     Ok(table)
+}
+
+/// Returns the settings that the readers' models declare, with their values. Secrets are masked unless `reveal` is set.
+pub async fn settings(caller: &Caller, Namespace { namespace, reveal }: Namespace) -> Result<Settings> {
+    let mut all = caller.store()?.config(namespace).settings(reveal).await?;
+    for setting in all.settings.iter_mut().filter(|_| !reveal) {
+        // The other tabs hide these too.
+        let running = setting.running.iter_mut().map(|running| &mut running.value);
+        for text in running.chain([&mut setting.published, &mut setting.default]).flatten() {
+            let name: &str =
+                if text.parse::<f64>().is_ok() || text.parse::<bool>().is_ok() { "" } else { &setting.name };
+            if is_secret(name.as_bytes(), text.as_bytes()) {
+                *text = MASK.into();
+                setting.is_secret = true;
+            }
+        }
+    }
+    Ok(all)
 }
 
 /// Returns a text that changes with the configuration. A release from outside grows without a new number.
@@ -254,14 +275,17 @@ pub struct Draft {
     message: String,
     labels: BTreeMap<String, String>,
     percent: Option<u8>,
+    /// Whether to publish in spite of the readers' models.
+    #[serde(default)]
+    force: bool,
 }
 
-/// A change of one existing value.
+/// A change of one value.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct ValueEdit {
-    /// The item in which the user has seen the value.
-    item: String,
+    /// The item in which the user has seen the value; `None` for a setting, which may have none yet.
+    item: Option<String>,
     path: String,
     profile: Option<String>,
     /// `None` removes the value.
@@ -274,12 +298,15 @@ impl ValueEdit {
         let Self { item, path, profile, text } = self;
         let lookup = Lookup { kind: Some(NameKind::Path), profile };
 
-        let (items, _) = config.items().await?;
-        let items = with_staged(items, config.staged().await?);
-        let items = Vec::from_iter(items.into_iter().map(|(name, item)| (name, item.value)));
-        if lookup.find(&items, &path)?.is_none_or(|found| found.item != item) {
-            let text = format!("path does not lead to this value, edit its item path={path:?} item={item:?}");
-            return Err(Error::new(ErrorKind::NotFound, text));
+        if let Some(item) = item {
+            let (items, _) = config.items().await?;
+            let items = with_staged(items, config.staged().await?);
+            let items = Vec::from_iter(items.into_iter().map(|(name, item)| (name, item.value)));
+            if lookup.find(&items, &path)?.is_none_or(|found| found.item != item) {
+                let text =
+                    format!("path does not lead to this value, edit its item path={path:?} item={item:?}");
+                return Err(Error::new(ErrorKind::NotFound, text));
+            }
         }
 
         let publish = publish.lookup(lookup);
@@ -295,7 +322,9 @@ impl ValueEdit {
 /// A secret must be encrypted before it reaches a member, so the publication refuses one in the clear.
 async fn publication(caller: &Caller, draft: Draft) -> Result<Publish> {
     let config = caller.store()?.config(draft.namespace).ciphertext_only();
-    let mut publish = config.publish().unchanged_since(draft.based_on).message(draft.message);
+    let check = if draft.force { ModelCheck::Off } else { ModelCheck::RefuseAny };
+    let mut publish =
+        config.publish().unchanged_since(draft.based_on).message(draft.message).model_check(check);
     for (path, text) in draft.items {
         publish = match text {
             Some(text) => publish.set_item(path, text),
@@ -352,6 +381,8 @@ enum Action {
     Promote,
     Abort,
     Rollback(i64),
+    /// A rollback that takes the last change back.
+    Undo,
     Retry,
 }
 
@@ -362,6 +393,7 @@ impl Action {
             Self::Promote => ReleaseAction::Promote,
             Self::Abort => ReleaseAction::Abort,
             Self::Rollback(to) => ReleaseAction::Rollback(Some(*to)),
+            Self::Undo => ReleaseAction::Rollback(None),
             Self::Retry => return None,
         };
         Some(config.action(action))

@@ -88,6 +88,7 @@ calls! {
     Read Worker config::states;
     Read Worker config::get;
     Read Worker config::values;
+    Read Worker config::settings;
     Read Worker config::diff;
     Read Worker config::preview;
     Read Worker config::review;
