@@ -61,6 +61,7 @@ nav:
           - Prometheus: guides/gateways/prometheus.md
       - Configure services:
           - Read and hot reload configuration: guides/typed-config.md
+          - See and change settings: guides/settings.md
           - Write configuration items: guides/config-items.md
           - Release, canary and roll back: guides/releases.md
           - Encrypt secrets: guides/secrets.md

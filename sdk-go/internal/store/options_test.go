@@ -1,15 +1,15 @@
 package store
 
 import (
+	"context"
 	"crypto/x509"
 	"encoding/base64"
 	"encoding/pem"
-	"net/http/httptest"
-	"context"
 	"errors"
 	"fmt"
 	"log/slog"
 	"net"
+	"net/http/httptest"
 	"os/exec"
 	"path/filepath"
 	"strings"

@@ -142,6 +142,16 @@ def typed_config(guide):
         reader.never_printed("connections: many")
 
 
+def settings(guide):
+    service = guide.start("shop.py")
+    service.prints("rps=10 ")
+    guide.type("config set shop rps 20 --wait")
+    guide.type("config settings shop")
+    guide.type("config set shop rps abc", fails=True)
+    guide.type("config set shop rsp 30", fails=True)
+    service.prints("rps=20 ")
+
+
 def leaders(guide):
     first = guide.start("leader.py")
     first.prints("counted to 1\n")
@@ -169,6 +179,7 @@ SCENARIOS = {
     "guides/languages.md": languages,
     "guides/discovery.md": discovery,
     "guides/typed-config.md": typed_config,
+    "guides/settings.md": settings,
     "guides/leaders.md": leaders,
 }
 
