@@ -58,7 +58,10 @@ fn for_cluster_file(node: &NodeHandle) -> Vec<SharedSetting> {
     let Some(file) = &node.settings().config.cluster_file else { return Vec::new() };
     let listed_voters = node.counters().next_start.listed_voters.lock().clone();
     vec![
-        setting(CLUSTER_FILE, ca_fingerprint(&file.ca)),
+        setting(
+            CLUSTER_FILE,
+            format!("{} with secrets {}", ca_fingerprint(&file.ca), file.listing.checksum()),
+        ),
         setting(LISTED_VOTERS, listed_voters.as_ref().unwrap_or(&file.listing.voters)),
     ]
 }

@@ -160,7 +160,10 @@ pub(super) fn open<'a>(mut object: impl Read + 'a, keys: &[Key], name: &str) -> 
     let Some((_, cipher)) =
         keys.iter().map(|key| key.derive(salt, name)).find(|(key_check, _)| key_check == check)
     else {
-        return Err("wrong key: pass the --backup-key-file with which this backup was written".into());
+        return Err(
+            "wrong key: pass the --backup-key-file or the --cluster-file with which this backup was written"
+                .into(),
+        );
     };
 
     let chunks = ChunkReader { object, cipher, chunk: Cursor::default(), is_last: false };

@@ -34,6 +34,25 @@ pub struct ClusterListing {
     pub voters: String,
     /// The names of the observers.
     pub observers: Vec<String>,
+    /// The checksum of the secrets, followed by those of all that they replace.
+    pub lineage: Vec<String>,
+}
+
+impl ClusterListing {
+    /// Returns the checksum of the secrets.
+    pub fn checksum(&self) -> &str {
+        self.lineage.first().map_or("", String::as_str)
+    }
+
+    /// Fails unless the secrets are those with the checksum `known`, or replace them.
+    ///
+    /// # Errors
+    /// The file would bring back retired secrets, or lose a backup key.
+    pub fn check_follows(&self, known: &str) -> Result<(), &'static str> {
+        let reason =
+            "the cluster file is an outdated copy, which lacks the secrets of a later `cluster rotate`";
+        if self.lineage.iter().any(|checksum| checksum == known) { Ok(()) } else { Err(reason) }
+    }
 }
 
 /// Returns a text that is equal on the members that trust the same CAs.

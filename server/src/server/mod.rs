@@ -10,6 +10,7 @@
 mod auth_file;
 mod auto;
 mod bootstrap;
+mod cluster_secrets;
 mod declared_users;
 mod disk_wait;
 mod duplicate;

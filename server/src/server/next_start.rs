@@ -16,9 +16,7 @@ use super::auth_file::AuthFile;
 use crate::auth::issuers::Issuer;
 use crate::auth::{Jwt, JwtOptions};
 use crate::backup::{self, KeyDigest};
-use crate::config::{
-    ClusterFile, ClusterListing, Config, ConfigFile, Password, STREAM_OUTPUTS, ServiceUrl, Settings,
-};
+use crate::config::{ClusterFile, Config, ConfigFile, Password, STREAM_OUTPUTS, ServiceUrl, Settings};
 use crate::counters::NextStart;
 use crate::member::{NodeHandle, spawn_thread};
 
@@ -86,14 +84,17 @@ fn check_inputs(
 
 /// Reads the cluster file again, and takes over its list of voters.
 fn follow_cluster_file(file: &ClusterFile, results: &NextStart) -> Outcome {
-    let ClusterListing { token, voters, .. } = (file.read)(&file.path)?;
-    if token != file.listing.token {
+    let listing = (file.read)(&file.path)?;
+    if listing.token != file.listing.token {
         return Err(format!(
             "the file is from another cluster: put this cluster's back; path={}",
             file.path.display()
         ));
     }
-    *results.listed_voters.lock() = Some(voters);
+    listing
+        .check_follows(file.listing.checksum())
+        .map_err(|reason| format!("{reason}: put the current one back; path={}", file.path.display()))?;
+    *results.listed_voters.lock() = Some(listing.voters);
     Ok(())
 }
 

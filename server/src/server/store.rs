@@ -121,6 +121,7 @@ pub fn open(
     super::placeholder::check_log_is_trusted(&dir)?;
     let checked = CheckedStore::read(dir, store_options(config))?;
     check_cluster_file(config, &rows::load_cluster_token(checked.engine())?)?;
+    super::cluster_secrets::advance(config, checked.dir())?;
     let identity = checked.dir().identity();
     let applied = checked.applied().clone();
     let tls = &certificates.peers;

@@ -154,7 +154,14 @@ fn apply(values: Vec<SettingValue>) -> Result<ResolvedConfig, String> {
 
 /// Fails if one of `values` is invalid by itself.
 pub(super) fn check_values(values: Vec<SettingValue>) -> Result<(), String> {
-    build(by_flag(values)?).map(drop)
+    let config = build(by_flag(values)?)?.config;
+    let retention = config.auto_compaction_retention.trim();
+    if retention.parse::<i64>().is_err() && parse_duration(retention).is_none() {
+        return Err(format!(
+            "invalid auto-compaction-retention, use a number or a duration such as 24h: {retention:?}"
+        ));
+    }
+    Ok(())
 }
 
 fn by_flag(values: Vec<SettingValue>) -> Result<Chosen, String> {

@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Advice, Check, Cluster, FirstStep};
 
-/// The shared setting of a member with a cluster file. Its value identifies the CAs that the member trusts.
+/// The shared setting of a member with a cluster file. Its value begins with the fingerprint of the CAs that the member
+/// trusts, and its last word is the checksum of all secrets.
 pub const CLUSTER_FILE: &str = "--cluster-file";
 /// The shared setting with the voters in that file, in the form of `--initial-cluster`. It changes without a restart.
 pub const LISTED_VOTERS: &str = "--cluster-file members";

@@ -26,6 +26,8 @@ pub enum RecordFile {
     DeclaredUsers,
     /// The rules of the trusted issuers at the last start.
     IssuerRules,
+    /// The checksum of the cluster file's secrets at the last start.
+    ClusterSecrets,
 }
 
 impl DataDir {
@@ -68,6 +70,7 @@ impl DataDir {
             RecordFile::Damage => "damage",
             RecordFile::Repaired => "repaired",
             RecordFile::Peers => "peers",
+            RecordFile::ClusterSecrets => "cluster-secrets",
             RecordFile::DeclaredUsers => "declared-users",
             RecordFile::IssuerRules => "issuer-rules",
         })

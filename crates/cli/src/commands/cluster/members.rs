@@ -59,6 +59,10 @@ async fn once_settled<T>(change: impl AsyncFn() -> folkmoot_client::Result<T>) -
             Err(error) if error.message().contains(UNHEALTHY) && Instant::now() < deadline => {
                 sleep(SETTLE_PAUSE).await
             }
+            Err(error) if error.message().contains(UNHEALTHY) => {
+                let advice = "this could cost the quorum, so first start or remove the members that are down";
+                return Err(Failure::new(format!("{advice}: {}", error.message())));
+            }
             result => return Ok(result?),
         }
     }
@@ -74,6 +78,7 @@ impl AddArgs {
         if listed.get(name) != Some(address) {
             editor.add_member(name, address, self.observer).map_err(Failure::new)?;
         }
+        invocation.check_is_current(editor.file(), &client).await?;
         let member = match member_at(&client, address).await? {
             Some(known)
                 if known.is_observer == self.observer && [name, ""].contains(&known.name.as_str()) =>
@@ -126,6 +131,7 @@ impl RemoveArgs {
         }
 
         // The member exits during the call, so the others have to answer it.
+        invocation.check_is_current(file, &invocation.connect(file).await?).await?;
         editor.remove_member(name).map_err(Failure::new)?;
         let client = invocation.connect(editor.file()).await?;
         if let Some(Member { id, .. }) = member_at(&client, &address).await? {

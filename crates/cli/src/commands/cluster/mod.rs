@@ -6,7 +6,10 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand, ValueEnum};
 use folkmoot_client::{Client, ErrorKind};
+use folkmoot_diagnosis::CLUSTER_FILE;
+use folkmoot_proto::etcdserverpb::MemberListRequest;
 use folkmoot_text::shell_word;
+use futures_util::future::join_all;
 use serde_json::json;
 
 use crate::client::{ConnectOptions, TlsOptions};
@@ -92,7 +95,7 @@ enum Exported {
     Ca,
     /// The same as FOLKMOOT_CACERT=...
     CaVariable,
-    /// The newest key, for --backup-key-file
+    /// The newest key, for --backup-key-file; --cluster-file has all of them
     BackupKey,
 }
 
@@ -162,6 +165,14 @@ impl InitArgs {
     }
 }
 
+/// Returns the member's setting [`CLUSTER_FILE`]; empty if it runs without a file.
+async fn secrets_of_member(connection: &ConnectOptions, endpoint: &str) -> Result<String> {
+    let member = connection.member(endpoint).await?;
+    let status = member.messages().status_with_real_version(endpoint).await?;
+    let mut settings = status.diagnostics.unwrap_or_default().settings.into_iter();
+    Ok(settings.find(|setting| setting.flag == CLUSTER_FILE).map(|setting| setting.value).unwrap_or_default())
+}
+
 /// Creates a file that only its owner can read. It appears only when it is complete.
 fn create(path: &Path, text: &str) -> Result<()> {
     let write = || -> io::Result<()> {
@@ -189,7 +200,45 @@ impl Invocation<'_> {
     }
 
     fn edit(&self) -> Result<Editor> {
-        Editor::open(&self.path).map_err(Failure::new)
+        let editor = Editor::open(&self.path).map_err(Failure::new)?;
+        let known = ContextsFile::locate()
+            .ok()
+            .and_then(|contexts| saved_login::known_secrets(&contexts, editor.file()));
+        if let Some(Err(reason)) = known.map(|known| editor.file().listing().check_follows(&known)) {
+            return Err(Failure::new(format!(
+                "{reason}: use the current one; if no member has used that, run `folkmoot cluster login` with this one; \
+                 path={}",
+                self.path.display()
+            )));
+        }
+        Ok(editor)
+    }
+
+    /// Fails if a member runs with secrets that the file lacks, and warns of a member that it lacks.
+    async fn check_is_current(&self, file: &ClusterFile, client: &Client) -> Result<()> {
+        let connection = &self.connection(file)?;
+        let members = client.messages().member_list(MemberListRequest::default()).await?.members;
+        let listed = Vec::from_iter(file.members().map(|(_, address)| address.peer_url()));
+        for member in members.iter().filter(|member| !member.peer_urls.iter().any(|url| listed.contains(url)))
+        {
+            note(&format!(
+                "The file may be outdated: it lacks the member at {}.",
+                member.peer_urls.join(",")
+            ));
+        }
+
+        let endpoints = members.iter().filter_map(|member| member.client_urls.first());
+        let asked = join_all(endpoints.map(|endpoint| secrets_of_member(connection, endpoint))).await;
+        for reported in asked.into_iter().flatten().filter(|reported| !reported.is_empty()) {
+            let checksum = reported.rsplit(' ').next().unwrap_or_default();
+            file.listing().check_follows(checksum).map_err(|reason| {
+                Failure::new(format!(
+                    "{reason}: copy the current one from a member; path={}",
+                    self.path.display()
+                ))
+            })?;
+        }
+        Ok(())
     }
 
     /// Writes a change, and passes it on to the contexts of this cluster.
@@ -227,7 +276,8 @@ impl Invocation<'_> {
         match self.connection(file)?.try_login().await? {
             Ok(client) => Ok(client),
             Err(error) if error.kind() == ErrorKind::AuthFailed => Err(Failure::new(format!(
-                "root has another password than the cluster file: use the current file, or run `folkmoot cluster \
+                "root has another password than the cluster file: if this file is new, restart a member with it; if \
+                 it's outdated, use the current one; if someone has changed the password, run `folkmoot cluster \
                  rotate password` and restart a member with the result; path={}",
                 self.path.display()
             ))),
@@ -237,7 +287,7 @@ impl Invocation<'_> {
 
     async fn log_in(&self) -> Result<()> {
         let file = self.read()?;
-        self.connect(&file).await?;
+        self.check_is_current(&file, &self.connect(&file).await?).await?;
         let name = saved_login::save(&file, self.globals.context_name(), || Ok(()))?;
         let text = format!("Context {name} is current, and logs in as {ROOT}");
         self.printer.print(|| plain::lines([text]), || json!({ "context": name }))

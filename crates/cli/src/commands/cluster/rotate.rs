@@ -3,14 +3,13 @@
 use std::sync::Arc;
 
 use clap::{Args, Subcommand};
-use folkmoot_diagnosis::CLUSTER_FILE;
 use folkmoot_server::config::ca_fingerprint;
 use folkmoot_tls::{CaTexts, ClusterCa, TlsError};
 use serde_json::json;
 
-use super::Invocation;
+use super::{Invocation, secrets_of_member};
 use crate::failure::{Failure, Result};
-use crate::output::plain;
+use crate::output::{note, plain};
 use crate::settings::cluster_file::{ClusterFile, Secrets};
 
 /// Replace the CA, root's password or the key of the backups
@@ -49,6 +48,7 @@ impl RotateArgs {
     pub(super) async fn run(self, invocation: &Invocation<'_>) -> Result<()> {
         let mut editor = invocation.edit()?;
         let mut secrets = editor.file().secrets.clone();
+        secrets.replaces = secrets.lineage();
         let is_rotating = secrets.ca.texts().previous.is_some();
         let checked = |ca: std::result::Result<ClusterCa, TlsError>| {
             ca.map(Arc::new).map_err(|error| Failure::new(error.to_string()))
@@ -92,6 +92,11 @@ impl RotateArgs {
                 ("New backup key added", "Then run `folkmoot backup now`.")
             }
         };
+        // Without a login, as after the loss of the password, each member still checks the file at its start.
+        match invocation.connect(editor.file()).await {
+            Ok(client) => invocation.check_is_current(editor.file(), &client).await?,
+            Err(_) => note("The cluster can't be asked whether this copy of the file is the current one."),
+        }
         editor.set_secrets(&secrets).map_err(Failure::new)?;
         invocation.save(editor)?;
 
@@ -112,20 +117,13 @@ async fn check_all_use_ca(invocation: &Invocation<'_>, file: &ClusterFile) -> Re
     let expected = ca_fingerprint(&file.secrets.ca);
 
     for (name, address) in file.members() {
-        let endpoint = address.client_url();
-        let status = async {
-            let member = connection.member(&endpoint).await?;
-            Ok::<_, Failure>(member.messages().status_with_real_version(&endpoint).await?)
-        };
-        let status = status.await.map_err(|failure| {
+        let reported = secrets_of_member(&connection, &address.client_url()).await.map_err(|failure| {
             Failure::new(format!(
                 "cannot check the CA of {name}, start or remove it first: {}",
                 failure.message()
             ))
         })?;
-
-        let settings = status.diagnostics.unwrap_or_default().settings;
-        if !settings.iter().any(|setting| setting.flag == CLUSTER_FILE && setting.value == expected) {
+        if !reported.starts_with(&expected) {
             return Err(Failure::new(format!(
                 "{name} doesn't use the new CA yet: give it this file, and restart it"
             )));

@@ -13,6 +13,8 @@ use crate::settings::cluster_file::ClusterFile;
 
 const CA: &str = "ca.pem";
 const PASSWORD: &str = "password";
+/// The checksum of the newest secrets that this workstation has seen.
+const SECRETS: &str = "secrets";
 const FOLDER_MODE: u32 = 0o700;
 /// A context that has no given name is called after this many characters of the id.
 const NAME_ID_CHARS: usize = 6;
@@ -62,6 +64,7 @@ pub fn save(file: &ClusterFile, name: Option<String>, first: impl FnOnce() -> Re
         first()?;
         write(&folder, CA, &file.secrets.ca.bundle())?;
         write(&folder, PASSWORD, &file.secrets.root_password)?;
+        write(&folder, SECRETS, &file.secrets.checksum())?;
         saved.contexts.insert(name.clone(), context.clone());
         saved.current = Some(name.clone());
         Ok(name)
@@ -81,8 +84,14 @@ pub fn refresh(contexts: &ContextsFile, file: &ClusterFile) -> Result<()> {
         for context in saved.contexts.values_mut().filter(|context| is_of_cluster(context, &folder)) {
             context.endpoints = file.endpoints();
         }
+        write(&folder, SECRETS, &file.secrets.checksum())?;
         write(&folder, CA, &file.secrets.ca.bundle())
     })
+}
+
+/// Returns the checksum of the secrets that the contexts of this cluster were saved or refreshed with.
+pub fn known_secrets(contexts: &ContextsFile, file: &ClusterFile) -> Option<String> {
+    std::fs::read_to_string(folder(contexts, file).join(SECRETS)).ok()
 }
 
 /// Replaces a file atomically. Only its owner can read it.

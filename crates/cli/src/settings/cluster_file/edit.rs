@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use tempfile::NamedTempFile;
 
+use super::super::chosen::check_values;
 use super::{Address, ClusterFile, FORMAT, Members, NO_BACKUPS, Secrets, read_text, unusable};
 
 const INDENT: &str = "  ";
@@ -90,6 +91,8 @@ impl Editor {
 
         let text = read_text(&path)?;
         let file = ClusterFile::parse(&text).map_err(|reason| unusable(&path, &reason))?;
+        // The command will ask to restart the members with this file.
+        check_values(file.settings.0.clone()).map_err(|reason| unusable(&path, &reason))?;
         Ok(Self { lines: text.lines().map(str::to_owned).collect(), path, file, folder })
     }
 

@@ -147,7 +147,12 @@ impl ClusterFile {
         let voters = self.voters.iter().map(|(name, address)| format!("{name}={}", address.peer_url()));
         let token = format!("{FILE_TOKEN_PREFIX}{}", self.secrets.id);
         let observers = self.observers.keys().cloned().collect();
-        ClusterListing { token, voters: Vec::from_iter(voters).join(","), observers }
+        ClusterListing {
+            token,
+            voters: Vec::from_iter(voters).join(","),
+            observers,
+            lineage: self.secrets.lineage(),
+        }
     }
 }
 
@@ -166,7 +171,9 @@ pub fn check_members<'a>(members: impl IntoIterator<Item = (&'a String, &'a Addr
             ));
         }
         if !names.insert(name) {
-            return Err(format!("two members have the same name, give each its own; name={name}"));
+            return Err(format!(
+                "two members have the same name: give each its own, or first run `folkmoot cluster remove`; name={name}"
+            ));
         }
 
         for url in [address.client_url(), address.peer_url()] {

@@ -23,6 +23,8 @@ pub struct Secrets {
     /// The newest comes first, and encrypts. The others open older backups.
     pub backup_keys: Vec<String>,
     pub ca: Arc<ClusterCa>,
+    /// The checksums of all earlier secrets, the newest first. They tell an outdated copy from a current one.
+    pub replaces: Vec<String>,
 }
 
 #[derive(Deserialize)]
@@ -35,6 +37,8 @@ pub(super) struct StoredSecrets {
     ca_key: String,
     previous_ca_certificate: Option<String>,
     cross_certificate: Option<String>,
+    #[serde(default)]
+    replaces: Vec<String>,
     checksum: String,
 }
 
@@ -45,8 +49,9 @@ impl StoredSecrets {
             previous.map(|(certificate, cross_certificate)| PreviousCa { certificate, cross_certificate });
         let ca = ClusterCa::load(CaTexts { certificate: self.ca_certificate, key: self.ca_key, previous });
 
-        let Self { id, root_password, backup_keys, .. } = self;
-        let secrets = Secrets { id, root_password, backup_keys, ca: Arc::new(ca.map_err(|_| DAMAGED)?) };
+        let Self { id, root_password, backup_keys, replaces, .. } = self;
+        let secrets =
+            Secrets { id, root_password, backup_keys, replaces, ca: Arc::new(ca.map_err(|_| DAMAGED)?) };
         if secrets.checksum() == self.checksum { Ok(secrets) } else { Err(DAMAGED) }
     }
 }
@@ -58,6 +63,7 @@ impl Secrets {
             root_password: Self::random_text(),
             backup_keys: vec![Self::random_text()],
             ca: Arc::new(ClusterCa::generate(None)?),
+            replaces: Vec::new(),
         })
     }
 
@@ -79,11 +85,17 @@ impl Secrets {
         fields
     }
 
+    /// Returns the checksum, followed by those of the secrets that these replace.
+    pub fn lineage(&self) -> Vec<String> {
+        [self.checksum()].into_iter().chain(self.replaces.iter().cloned()).collect()
+    }
+
     /// Ignores the white space in PEM, which editors and secret stores change.
-    pub(super) fn checksum(&self) -> String {
+    pub fn checksum(&self) -> String {
         let mut values = vec![self.id.clone(), self.root_password.clone()];
         values.extend(self.backup_keys.iter().cloned());
         values.extend(self.pem_fields().into_iter().map(|(_, pem)| pem.split_ascii_whitespace().collect()));
+        values.extend(self.replaces.iter().cloned());
 
         let digest = Sha256::digest(values.join(","));
         format!("{:016x}", u64::from_be_bytes(*digest.first_chunk().expect("has 32 bytes")))
@@ -101,6 +113,9 @@ impl Secrets {
             for line in pem.lines() {
                 let _ = writeln!(text, "    {line}");
             }
+        }
+        if !self.replaces.is_empty() {
+            let _ = writeln!(text, "  replaces: {:?}", self.replaces);
         }
         let _ = writeln!(text, "  checksum: {:?}", self.checksum());
         text
