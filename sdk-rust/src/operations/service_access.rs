@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use folkmoot_proto::authpb::Permission;
 use folkmoot_proto::authpb::permission::Type;
-use folkmoot_proto::etcdserverpb::AuthRoleGrantPermissionRequest;
+use folkmoot_proto::etcdserverpb::{AuthRoleGetRequest, AuthRoleGrantPermissionRequest};
 use folkmoot_proto::folkmootpb::ApiToken;
 
 use super::permissions::{self, RecipePermission};
@@ -141,7 +141,9 @@ impl<'a> ServiceAccess<'a> {
         RecipePermission::Register.check(namespace).map_err(Error::invalid)?;
 
         let role = self.role();
-        if !self.has_role().await? {
+        if self.has_role().await? {
+            self.refuse_other_purpose(purpose).await?;
+        } else {
             self.client.auth().role_add(&role).await?;
         }
 
@@ -167,6 +169,33 @@ impl<'a> ServiceAccess<'a> {
             }
         };
         permissions::permit(self.client, &role, &wanted, "").await.map(drop)
+    }
+
+    /// Fails if the role was created for something else, because its tokens would silently get more permissions.
+    async fn refuse_other_purpose(&self, purpose: Purpose) -> Result<()> {
+        let granted = self.client.messages().role_get(AuthRoleGetRequest { role: self.role() }).await?.perm;
+        let own_keys = format!("apps/{}/", self.service);
+        let marks = [
+            (Purpose::Application, own_keys.as_str()),
+            (Purpose::Agent, ".nodes/"),
+            (Purpose::Scraper, METRICS_KEY),
+        ];
+        let is_granted =
+            |mark: &str| granted.iter().any(|permission| permission.key.ends_with(mark.as_bytes()));
+        let purposes =
+            Vec::from_iter(marks.iter().filter(|(_, mark)| is_granted(mark)).map(|(purpose, _)| *purpose));
+        match purposes.first() {
+            Some(other) if !purposes.contains(&purpose) => Err(Error::new(
+                ErrorKind::AlreadyExists,
+                format!(
+                    "the service was added for another purpose; use the same flags as then, or another name service={:?} \
+                     purpose={}",
+                    self.service,
+                    format!("{other:?}").to_lowercase()
+                ),
+            )),
+            _ => Ok(()),
+        }
     }
 
     /// Creates a token that lasts for `ttl`, beside the existing ones. On etcd, replaces the user's password.

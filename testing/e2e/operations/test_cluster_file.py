@@ -140,11 +140,11 @@ def test_the_command_of_member_add_works_and_an_outdated_file_is_reported(site):
     member = Machine(site, "m4")
     member.launch_command([FOLKMOOT, *serve], {"FOLKMOOT_CLUSTER_FILE": "-/etc/folkmoot/cluster.yaml"})
     until(lambda: cluster.roles().get("m4") == "voter")
-    assert "the cluster file of m1 lacks the member" in site.run("inspect", fails=True)
+    assert "the cluster file of m1 lacks the member" in cluster.once_it_succeeds("inspect")
 
     site.run(*add)
     cluster.distribute()
-    cluster.is_healthy()
+    until(lambda: "the cluster file of m1" not in cluster.once_it_succeeds("inspect"))
 
 
 def test_inspect_reaches_a_learner_with_a_password(site):
@@ -279,6 +279,29 @@ def test_a_wrong_file_is_refused_and_changes_nothing(site):
     assert not (member.data_dir / "member").exists()
 
 
+def test_an_outdated_copy_brings_no_secret_back(site):
+    cluster = FileCluster(site, count=1).start()
+    member = cluster.members[0]
+    old = shutil.copy(cluster.file, site.folder / "old.yaml")
+    site.run("cluster", "rotate", "backup-key")
+    cluster.restart_in_turn()
+
+    colleague = {"FOLKMOOT_CONTEXTS_FILE": str(site.folder / "colleague/contexts.json")}
+    for command in "rotate password", "add m2=127.0.0.1:1":
+        for env in colleague, None:
+            assert "outdated copy" in site.run("cluster", *command.split(), "--cluster-file", old, env=env, fails=True)
+
+    shutil.copy(old, member.file)
+    until(lambda: "outdated copy" in member.latest_log())
+    member.stop()
+    # Nobody can tell that a copy has diverged while the cluster is down, except a member.
+    site.run("cluster", "rotate", "password", "--cluster-file", member.file, env=colleague)
+    assert "outdated copy" in refusal_of(member)
+
+    cluster.file.write_text(cluster.file.read_text().replace("bcrypt-cost: 4", "auto-compaction-retention: 1day"))
+    assert "such as 24h" in site.run("cluster", "rotate", "password", fails=True)
+
+
 def test_init_overwrites_nothing_and_asks_for_backups(site):
     site.env["HOME"] = str(site.folder)
     init = ["cluster", "init", "m1=10.0.0.1"]
@@ -297,6 +320,10 @@ def test_a_service_fills_only_its_own_quota_and_only_a_scraper_with_a_login_sees
     settings = ["quota-backend-bytes: 16MiB", "service-quotas: [billing:keys=1]"]
     member = FileCluster(site, count=1, settings=settings).start().members[0]
     shop, billing = Service(site), Service(site, "billing")
+
+    assert "another purpose" in site.run("service", "add", "shop", "--agent", "--new-token", fails=True)
+    site.run("-c", f"{FOLKMOOT} service add lost >/dev/full", program="sh", fails=True)
+    assert "lost" not in site.run("token", "list")
 
     value = "v" * 100_000
     for number in range(10):

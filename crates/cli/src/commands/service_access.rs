@@ -122,7 +122,13 @@ impl AddArgs {
             document["variables"] = variables.iter().map(|(name, value)| (*name, value.as_str())).collect();
             variables.iter().map(|(name, value)| assignment(name, value)).collect()
         };
-        context.printer.print(|| plain::lines(lines), || document)?;
+        if let Err(failure) = context.printer.print(|| plain::lines(lines), || document) {
+            // Nobody has the secret, and the token would keep the command from being repeated.
+            if let Some(name) = token_name {
+                store.logins().revoke_token(name).await?;
+            }
+            return Err(failure);
+        }
 
         let credentials = match &token {
             Some(token) => {
