@@ -12,7 +12,7 @@ await Client.create().config('shop').typed(z.object({
   debug: z.boolean().default(false),
   level: z.enum(['info', 'warn']).default('info'),
   hosts: z.array(z.string()).default([]),
-  db: z.object({ code: z.string().default('hunter2').meta({ secret: true }) }).prefault({}),
+  db: z.object({ code: z.string().pipe(z.string().meta({ secret: true })).default('hunter2') }).prefault({}),
 }), { id: 'web', onChange() {} })
 setInterval(() => {}, 60_000)
 `

@@ -64,6 +64,7 @@ export function jsonSchemaOf(model: unknown, libraryOptions?: object): string | 
 }
 
 type ZodNode = {
+  meta?(): Record<string, unknown> | undefined
   _zod: {
     def: {
       type?: string
@@ -71,9 +72,18 @@ type ZodNode = {
       coerce?: boolean
       pattern?: RegExp
       in?: ZodNode
+      out?: ZodNode
+      innerType?: ZodNode
       checks?: ZodNode[]
     }
   }
+}
+
+/** Returns whether the output of a pipe is marked as a secret. The schema of the input lacks that mark. */
+function isSecret(node: ZodNode | undefined): boolean {
+  if (!node) return false
+  const { secret, writeOnly } = node.meta?.() ?? {}
+  return secret === true || writeOnly === true || isSecret(node._zod.def.out ?? node._zod.def.innerType)
 }
 
 /** Marks the values for which zod accepts more than its JSON Schema says. */
@@ -81,6 +91,7 @@ function widen({ zodSchema, jsonSchema }: { zodSchema: ZodNode; jsonSchema: Reco
   const { type, coerce, checks = [], in: first } = zodSchema._zod.def
   const isLostInSchema = ({ _zod: { def } }: ZodNode) =>
     def.check === 'overwrite' || /[ims]/.test(def.pattern?.flags ?? '')
+  if (isSecret(zodSchema)) jsonSchema['writeOnly'] = true
   if (coerce && type === 'number') {
     // `Number` also turns these two into 0.
     const rules = Object.entries(jsonSchema).filter(([keyword]) => /^type$|imum$|^multipleOf$/.test(keyword))

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field, make_dataclass
 from decimal import Decimal
 from ipaddress import IPv4Address
 from pathlib import Path
-from typing import Annotated, Any, Literal
+from typing import Annotated, Any, Literal, cast
 from uuid import UUID
 
 import pydantic
@@ -30,6 +30,14 @@ class Level(enum.Enum):
     WARN = "warn"
 
 
+class Colour(str, enum.Enum):
+    INFO = "INFO"
+
+    @classmethod
+    def _missing_(cls, value: object) -> Colour | None:
+        return cls.__members__.get(str(value).upper())
+
+
 class Port(enum.IntEnum):
     ONE = 1
     SEVEN = 7
@@ -43,6 +51,7 @@ PLAIN_TYPES: dict[str, Any] = {
     "optional": int | None,
     "level": Level,
     "port": Port,
+    "colour": Colour,
     "choice": Literal["yes", 7],
     "names": list[str],
     "pair": tuple[int, int],
@@ -63,6 +72,7 @@ PYDANTIC_TYPES: dict[str, Any] = {
     "address": IPv4Address,
     "size": pydantic.ByteSize,
     "hidden": SecretStr,
+    "skipped": Annotated[int, pydantic.SkipValidation()],
     "stripped": Annotated[str, StringConstraints(strip_whitespace=True, max_length=1)],
     "caseless": Annotated[str, Field(pattern=re.compile("^YES$", re.I))],
     "split": Annotated[list[str], BeforeValidator(lambda value: str(value).split(","))],
@@ -130,7 +140,10 @@ class Shop(BaseModel, populate_by_name=True, extra="forbid"):
     rps: int = Field(10, le=100, validation_alias=AliasChoices("rps", "rate"))
     max_items: int = Field(1, alias="maxItems")
     db: Database = Database(pool_size=9)
-    api_token: str = "hunter2"
+    api_token: str = Field("hunter2", alias="t")
+    lucky: pydantic.Secret[int] = cast("Any", 918273)
+    spare: Database | None = None
+    made: Database = Field(default_factory=Database)
 
 
 @dataclass
@@ -158,7 +171,11 @@ def test_cf_29_settings_are_listed_without_the_defaults_of_secrets(store: Store,
 
         assert rows()["rps"] == "integer, <= 100 10 500 (rejected) 7 -"
         assert rows()["db.pool_size"] == "integer 9 - 9 Connections to keep open"
-        assert rows()["db.code"] == rows()["api_token"] == "string *** - *** -"
+        assert rows()["db.code"] == rows()["t"] == "string *** - *** -"
+        assert rows()["lucky"] == "integer *** - *** -"
+        assert rows()["spare.pool_size"].startswith("integer - - - ")
+        assert rows()["made.pool_size"].startswith("integer 5 - 5 ")
+        assert "max_items is not of type" in run("set max_items x").stderr
         assert run("rollback --wait").returncode == 0
 
         with client.config(name).typed(PlainShop, id="new"):

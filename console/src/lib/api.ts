@@ -262,6 +262,9 @@ export type Configuration = {
 }
 export type Setting = {
   name: string
+  /** Set if the setting is listed once for each set of profiles. */
+  profiles: string[] | null
+  is_in_profile: boolean
   kind: 'text' | 'integer' | 'number' | 'boolean' | 'choice' | 'document'
   /** Empty if no model declares it. */
   type: string

@@ -51,6 +51,19 @@ def reported_schema(model: object) -> str | None:
     return None
 
 
+def is_closed(kind: type[enum.Enum]) -> bool:
+    """Return whether an enum takes only the values of its members."""
+    return next(base for base in kind.__mro__ if "_missing_" in vars(base)) is enum.Enum
+
+
+def factory_default(factory: object) -> list[Any] | Schema | None:
+    """Return the JSON that gives the same as a factory, if that is known. A call could have effects."""
+    if factory in (list, set, tuple):
+        return []
+    is_model = dataclasses.is_dataclass(factory) or hasattr(factory, "model_json_schema")
+    return {} if factory is dict or is_model else None
+
+
 def _finite(value: Any) -> Any:
     """Return a document without the infinite bounds and defaults that JSON cannot hold."""
     if not isinstance(value, dict):
@@ -78,9 +91,8 @@ def _schema(kind: Any, outer: tuple[object, ...]) -> Schema:
     if origin is typing.Annotated:
         return _schema(args[0], outer)
     if isinstance(kind, type) and issubclass(kind, enum.Enum):
-        is_closed = kind._missing_.__func__ is enum.Enum._missing_.__func__  # type: ignore[attr-defined]
         # In Python, ``True`` equals 1.
-        return {"enum": _plain(list(kind)), "x-converts" if is_closed else "x-unchecked": True}
+        return {"enum": _plain(list(kind)), "x-converts" if is_closed(kind) else "x-unchecked": True}
 
     if container is tuple and args and args[-1] is not Ellipsis:
         items = [_schema(item, outer) for item in args]
@@ -104,9 +116,10 @@ def _dataclass_schema(kind: type[Any], outer: tuple[object, ...]) -> Schema:
         if _is_secret(field):
             schema["writeOnly"] = True
 
-        # A factory isn't called, because it may have effects.
         if field.default is not dataclasses.MISSING:
             schema["default"] = _plain(field.default)
+        elif (default := factory_default(field.default_factory)) is not None:
+            schema["default"] = default
         elif field.default_factory is dataclasses.MISSING:
             required.append(field.name)
     return {"type": "object", "properties": properties, "required": required}

@@ -7,7 +7,7 @@ from typing import Any
 
 from pydantic.json_schema import GenerateJsonSchema
 
-Schema = dict[str, Any]
+from ._model import Schema, factory_default, is_closed
 
 _UNCHECKED = {"x-unchecked": True}
 
@@ -22,6 +22,11 @@ def _is_pydantics(function: object) -> bool:
     return str(getattr(function, "__module__", "")).partition(".")[0] in ("pydantic", "pydantic_settings")
 
 
+def _is_secret_wrapper(function: object) -> bool:
+    """Return whether this function makes a ``pydantic.Secret``, whose schema has no mark."""
+    return _is_pydantics(function) and getattr(function, "__qualname__", "").startswith("Secret.")
+
+
 def _runs_own_code(core: Schema, config: Any) -> bool:
     """Return whether something other than the schema decides about the value as it is published."""
     kind = core["type"]
@@ -33,16 +38,18 @@ def _runs_own_code(core: Schema, config: Any) -> bool:
         is_changed = any(core.get(option) for option in ("strip_whitespace", "coerce_numbers_to_str"))
         has_flags = not isinstance(core.get("pattern", ""), str)
         return is_changed or has_flags or config.str_strip_whitespace or config.coerce_numbers_to_str
-    return bool(kind == "enum" and core.get("missing")) or core.get("on_error", "raise") != "raise"
+    if kind == "enum":
+        return not is_closed(core["cls"])
+    return bool(core.get("on_error", "raise") != "raise")
 
 
-def _accepted_names(name: str, field: Schema, config: Any) -> set[str]:
-    """Return the keys from which a field may take its value, with the first key of each ``AliasPath``."""
+def _accepted_paths(name: str, field: Schema, config: Any) -> list[list[Any]]:
+    """Return the paths from which a field may take its value. Only an ``AliasPath`` has several keys."""
     alias = field.get("validation_alias", name)
     path_or_choices = [alias] if isinstance(alias, str) else alias
     paths = path_or_choices if isinstance(path_or_choices[0], list) else [path_or_choices]
     takes_name = config.populate_by_name or getattr(config, "validate_by_name", False)
-    return {path[0] for path in paths} | ({name} if takes_name else set())
+    return [*paths, [name]] if takes_name else paths
 
 
 class _Generator(GenerateJsonSchema):
@@ -56,6 +63,9 @@ class _Generator(GenerateJsonSchema):
 
     def generate_inner(self, schema: Any) -> Schema:
         result = super().generate_inner(schema)
+        # The schema of `SkipValidation` is that of the type which isn't validated.
+        if schema.get("type") == "any":
+            return result | _UNCHECKED
         # Python's addresses and networks also take a number. Their format isn't part of the core schema.
         is_address = result.get("type") == "string" and str(result.get("format")).startswith("ipv")
         return result | {"type": ["string", "integer"]} if is_address else result
@@ -78,6 +88,12 @@ class _Generator(GenerateJsonSchema):
         if kind == "model" and core.get("custom_init"):
             # pydantic-settings has other sources, such as the environment.
             schema.pop("required", None)
+            for field in schema.get("properties", {}).values():
+                field.pop("default", None)
+        if kind == "default" and (default := factory_default(core.get("default_factory"))) is not None:
+            return schema | {"default": default}
+        if kind == "function-after" and _is_secret_wrapper(core["function"]["function"]):
+            return schema | {"writeOnly": True}
         if kind in ("model-fields", "typed-dict", "dataclass-args"):
             self._add_aliases(core, schema)
         return schema
@@ -86,9 +102,15 @@ class _Generator(GenerateJsonSchema):
         """Accept the other names of each field. As patterns, they aren't listed as settings."""
         fields = core["fields"]
         named = fields.items() if isinstance(fields, dict) else [(field["name"], field) for field in fields]
+        properties = schema.get("properties", {})
         for name, field in named:
-            names = _accepted_names(name, field, self._config)
-            if others := sorted(names - schema.get("properties", {}).keys()):
-                escaped = (re.sub(r"[\\^$.*+?()\[\]{}|]", r"\\\g<0>", other) for other in others)
-                schema.setdefault("patternProperties", {})[f"^({'|'.join(escaped)})$"] = {}
-                schema["required"] = [one for one in schema.get("required", []) if one not in {name, *names}]
+            paths = _accepted_paths(name, field, self._config)
+            listed = next((path[0] for path in paths if len(path) == 1 and path[0] in properties), None)
+            own = properties[listed] if listed else properties.pop(name, {})
+            if listed != name:
+                own["x-field"] = name
+
+            for key, *rest in (path for path in paths if path != [listed]):
+                escaped = re.sub(r"[\\^$.*+?()\[\]{}|]", r"\\\g<0>", key)
+                schema.setdefault("patternProperties", {})[f"^{escaped}$"] = {} if rest else own
+                schema["required"] = [one for one in schema.get("required", []) if one not in (name, listed)]

@@ -2,7 +2,9 @@
 
 #![cfg(feature = "config")]
 
-use folkmoot_client::recipes::config::{Config, ConfigWatch, ModelCheck, Publish, ReleaseAction};
+use std::collections::BTreeSet;
+
+use folkmoot_client::recipes::config::{Config, ConfigWatch, ModelCheck, Publish, ReleaseAction, Setting};
 use folkmoot_client::{ErrorKind, Get};
 use serde_json::{Value, json};
 
@@ -44,6 +46,36 @@ on_each! {
         drop(second);
         eventually("the end of the model", async || models().await.is_empty().then_some(())).await;
         assert!(!refuses().await);
+    }
+
+    async fn cf_29_the_running_value_follows_profiles_and_extended_namespaces(server) {
+        let client = server.client().await;
+        let (base, config) = (client.config("base"), client.config("c"));
+        base.publish().set("pool", "5").commit().await.unwrap();
+        config.publish().set("_.yaml", "rps: 1\n---\nspring.config.activate.on-profile: prod\nrps: 2").commit().await.unwrap();
+        let open = |id: &str| {
+            let schema = json!({ "properties": { "pool": {}, "rps": {} } }).to_string();
+            let validate = |_: Option<&Value>, new: &Value| if new["pool"] == 99 { Err("too large") } else { Ok(()) };
+            config.typed().id(id).profile(id).extends("base").json_schema(schema).validate(validate).open()
+        };
+        let _readers = (open("dev").await.unwrap(), open("prod").await.unwrap());
+
+        let shows = async |expected: [&str; 3]| {
+            let line = |setting: Setting| {
+                let running = BTreeSet::from_iter(setting.running.into_iter().filter_map(|running| running.value));
+                let (profiles, published) = (setting.profiles.unwrap_or_default().concat(), setting.published.unwrap());
+                let mark = if setting.is_rejected { "!" } else { "" };
+                format!("{}/{profiles} {published}{mark} {}", setting.name, Vec::from_iter(running).join(","))
+            };
+            let lines = async || BTreeSet::from_iter(config.settings(false).await.unwrap().settings.into_iter().map(line));
+            eventually(expected[0], async || expected.iter().eq(&lines().await).then_some(())).await;
+        };
+        base.publish().set("pool", "6").label("id", "dev").commit().await.unwrap();
+        shows(["pool/ 5 5,6", "rps/dev 1 1", "rps/prod 2 2"]).await;
+        let revision = base.abort("").await.unwrap().revision;
+        base.wait(revision).finish().await.unwrap();
+        base.publish().set("pool", "99").commit().await.unwrap();
+        shows(["pool/ 99! 5", "rps/dev 1 1", "rps/prod 2 2"]).await;
     }
 
     async fn cf_29_only_the_readers_of_a_change_count_and_none_holds_up_a_rollback(server) {

@@ -212,4 +212,12 @@
     border-color: var(--accent);
     color: var(--text);
   }
+  @media (max-width: 600px) {
+    nav {
+      gap: 0 var(--s3);
+    }
+    nav .tag {
+      display: none;
+    }
+  }
 </style>

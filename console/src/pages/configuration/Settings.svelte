@@ -22,7 +22,8 @@
   type Form = { message: string; readers: string }
 
   /** Whether one field can show and replace the whole value. The console cannot encrypt a secret. */
-  const isEditable = ({ kind, item, is_secret, published }: Setting) =>
+  const isEditable = ({ kind, item, is_secret, is_in_profile, published }: Setting) =>
+    !is_in_profile &&
     (kind !== 'document' || (item !== null && !is_secret)) &&
     !(is_secret && config.has_recipients) &&
     !/[\r\n]/.test(published ?? '')
@@ -103,12 +104,13 @@
         label="Settings"
         titles={['Name', 'Type', 'Default', 'Published', 'Running', 'Actions']}
         rows={settings.filter((row) => matches(filter.value, row.name, row.description, row.published ?? ''))}
-        id={({ name }) => name}
+        id={({ name, profiles }) => `${name} ${profiles}`}
         empty={settings.length ? undefined : 'No settings yet.'}
       >
         {#snippet cells(row)}
           <td class="wrap">
-            <span class="mono">{row.name}</span>
+            <span class="mono name">{row.name}</span>
+            {#if row.profiles}<span class="tag">{row.profiles.join(', ') || 'no profile'}</span>{/if}
             {#if row.description}<p class="muted small">{row.description}</p>{/if}
           </td>
           <td class="wrap">
@@ -125,7 +127,7 @@
           <td class="wrap">
             {#each row.running as { value, readers, is_outdated }}
               <p>
-                {@render shown(value ?? row.default)}
+                {#if value === null}<span class="muted">default</span>{:else}{@render shown(value)}{/if}
                 {#if row.running.length > 1}<span class="muted small">on {count(readers, 'reader')}</span>{/if}
                 {#if is_outdated}<span class="tag warn">earlier value</span>{/if}
               </p>
@@ -139,7 +141,7 @@
               {#if row.published !== null && !row.is_inherited && !row.is_required}
                 <button onclick={() => reset(row)}>{row.type ? 'Reset' : 'Delete'}</button>
               {/if}
-            {:else if row.published !== null && !row.is_inherited}
+            {:else if row.is_in_profile || (row.published !== null && !row.is_inherited)}
               <a href={here({ tab: 'values', filter: row.name })}>Show where it’s stored</a>
             {/if}
           </td>
@@ -153,3 +155,9 @@
     </section>
   {/snippet}
 </Loaded>
+
+<style>
+  .name {
+    overflow-wrap: normal;
+  }
+</style>

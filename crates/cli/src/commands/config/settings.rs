@@ -25,8 +25,14 @@ pub(super) struct SettingsArgs {
 impl SettingsArgs {
     pub async fn run(self, context: &Context) -> Result<()> {
         let store = context.store().await?;
-        let Settings { settings, has_model, is_partial } =
-            store.config(&self.namespace).settings(self.secrets.show_secrets).await?;
+        let config = store.config(&self.namespace);
+        let Settings { settings, has_model, is_partial } = config.settings(self.secrets.show_secrets).await?;
+        if let Some(rollout) = config.staged().await? {
+            note(&format!(
+                "a rollout gives some readers other values than the published ones; readers={:?}",
+                rollout.readers
+            ));
+        }
 
         if settings.is_empty() {
             note_missing(&store, "settings").await;
@@ -49,22 +55,27 @@ fn shown(text: &str) -> String {
 fn row(setting: &Setting) -> [String; 6] {
     let default = setting.default.as_deref().map(shown);
     let published = setting.published.as_deref().map(shown);
-    let published = match (setting.is_rejected, setting.is_inherited) {
-        (true, _) => format!("{} (rejected)", published.as_deref().unwrap_or("deleted")),
-        (false, true) => format!("{} (inherited)", published.unwrap_or_default()),
-        (false, false) => published.unwrap_or_default(),
+    let marks = [(setting.is_inherited, "inherited"), (setting.is_rejected, "rejected")];
+    let marks =
+        Vec::from_iter(marks.into_iter().filter_map(|(applies, mark)| applies.then_some(mark))).join(", ");
+    let published = match marks.as_str() {
+        "" => published.unwrap_or_default(),
+        marks => format!("{} ({marks})", published.as_deref().unwrap_or("deleted")),
+    };
+    let name = match setting.profiles.as_deref() {
+        None => setting.name.clone(),
+        Some([]) => format!("{} (no profile)", setting.name),
+        Some(profiles) => format!("{} ({})", setting.name, profiles.join(",")),
     };
 
     let running = setting.running.iter().map(|RunningValue { value, readers, .. }| {
-        let value = value.as_deref().map(shown).or_else(|| default.clone()).unwrap_or_else(|| "-".to_owned());
+        let value = value.as_deref().map_or_else(|| "default".to_owned(), shown);
         if setting.running.len() > 1 { format!("{value} on {readers}") } else { value }
     });
     [
-        setting.name.clone(),
+        name,
         list::short(&setting.type_name),
-        default
-            .clone()
-            .unwrap_or_else(|| if setting.is_required { "(required)".into() } else { String::new() }),
+        default.unwrap_or_else(|| if setting.is_required { "(required)".into() } else { String::new() }),
         published,
         Vec::from_iter(running).join(", "),
         setting.description.lines().next().unwrap_or_default().to_owned(),

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::str::FromStr;
 
 use bytes::Bytes;
-use serde_json::{Map, Value};
+use serde_json::Value;
 
 use super::edit::{self, Position};
 use super::item::{self, Item, Reading};
@@ -310,10 +310,15 @@ impl Lookup {
             let documents = item.documents.iter().enumerate();
             for (index, document) in documents.filter(|(_, document)| document.settings.on_profile == profile)
             {
-                let Some((pointer, map, below)) = nearest_map(&document.value, rest) else { continue };
-                let is_flat_key = |key: &str| key.contains('.') && !key.starts_with("spring.");
-                let has_flat = below.len() > 1
-                    && map.iter().any(|(key, value)| is_flat_key(key) && edit::is_single(value));
+                let Some((pointer, below)) = nearest_map(&document.value, rest) else { continue };
+                // At the root, flat keys such as `server.port` say nothing about other names.
+                let stem = if below.len() == levels.len() { format!("{}.", below[0]) } else { String::new() };
+                let is_flat_entry = |(key, value): (&String, &Value)| {
+                    key.contains('.') && key.starts_with(&stem) && edit::is_single(value)
+                };
+                let mut in_all_documents =
+                    item.documents.iter().filter_map(|any| any.value.pointer(&pointer)?.as_object());
+                let has_flat = below.len() > 1 && in_all_documents.any(|map| map.iter().any(is_flat_entry));
                 let is_flat =
                     has_flat_keys && (has_flat || pointers::keys(&pointer).any(|key| key.contains('.')));
                 let position =
@@ -486,12 +491,9 @@ fn values_at<'a>(document: &'a Value, path: Rest<'_>) -> Vec<(String, &'a Value,
     values
 }
 
-/// Returns the deepest map of a document on the way of `path`: its pointer, itself, and the levels below it.
-fn nearest_map<'a, 'p>(
-    document: &'a Value,
-    path: Rest<'p>,
-) -> Option<(String, &'a Map<String, Value>, &'p [&'p str])> {
-    let mut nearest: Option<(String, _, &[&str])> = None;
+/// Returns the pointer of the deepest map of a document on the way of `path`, and the levels below it.
+fn nearest_map<'p>(document: &Value, path: Rest<'p>) -> Option<(String, &'p [&'p str])> {
+    let mut nearest: Option<(String, &[&str])> = None;
     let mut pending = vec![(String::new(), document, path)];
     while let Some((pointer, value, rest)) = pending.pop() {
         let Some((level, levels)) = rest.levels.split_first().filter(|_| rest.is_exact) else { continue };
@@ -503,8 +505,8 @@ fn nearest_map<'a, 'p>(
         for (key, inner) in map {
             pending.extend(rest.below(key).map(|rest| (pointers::join(&pointer, key), inner, rest)));
         }
-        if nearest.as_ref().is_none_or(|(_, _, below)| rest.levels.len() < below.len()) {
-            nearest = Some((pointer, map, rest.levels));
+        if nearest.as_ref().is_none_or(|(_, below)| rest.levels.len() < below.len()) {
+            nearest = Some((pointer, rest.levels));
         }
     }
     nearest
@@ -668,11 +670,17 @@ mod tests {
             ("_.yaml", "l.c:\n  a: 1", "l.c.b", "l.c:\n  a: 1\n  b: \"off\""),
             ("l.json", "{\n \"c.a\": 1\n}", "l.c.b", "{\n \"c.a\": 1,\n \"c.b\": \"off\"\n}"),
             ("_.toml", "[l]\n\"c.a\" = 1\n", "l.c.b", "[l]\n\"c.a\" = 1\n\"c.b\" = \"off\"\n"),
+            (
+                "_.yaml",
+                "l: {a: 1}\n---\nl: {c.a: 1}\nspring.config.activate.on-profile: p",
+                "l.c.b",
+                "l: {a: 1, c.b: \"off\"}\n---\nl: {c.a: 1}\nspring.config.activate.on-profile: p",
+            ),
             // An item of its own gives the expected tree.
             ("_.yaml", "l: {c.a: 1}", "l.root", "l/root=off"),
             ("_.yaml", "l: {c.a: 1}", "l[c.b]", "l/c.b=off"),
             ("_.yaml", "c.a: 1\nl: {a: 1}", "l.c.b", "l/c/b=off"),
-            ("_.yaml", "spring.profiles.active: dev", "c.b", "c/b=off"),
+            ("_.yaml", "server.port: 80", "c.b", "c/b=off"),
             ("_.properties", "c=1\nc.a=1", "d.b", "d/b=off"),
         ];
         for (item, text, path, expected) in cases {

@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 use super::outline;
 use crate::error::{Error, Result};
 use crate::recipes::config::formats::item::Reading;
+use crate::recipes::config::formats::pointers;
 use crate::recipes::config::formats::tree::{Items, Selection};
 use crate::recipes::config::secrets::masking::Secrets;
 use crate::recipes::config::secrets::schema;
@@ -18,11 +19,23 @@ const FORMAT: u32 = 1;
 const MODEL_BYTES_MAX: usize = 128 << 10;
 const BASES_MAX: usize = 16;
 /// The keywords that may repeat a secret, and `title`, which only takes room.
-const DROPPED_KEYWORDS: [&str; 4] = ["default", "example", "examples", "title"];
+const DROPPED_KEYWORDS: [&str; 5] = ["default", "example", "examples", "title", FIELD_NAME];
+/// Has the name of a field in the application's code, if its key is an alias.
+const FIELD_NAME: &str = "x-field";
 
 /// A text whose path has one of these words counts as a secret, also without a mark.
-const SECRET_WORDS: [&str; 9] =
-    ["password", "passwd", "passphrase", "pwd", "secret", "token", "credential", "dsn", "salt"];
+const SECRET_WORDS: [&str; 10] = [
+    "authorization",
+    "password",
+    "passwd",
+    "passphrase",
+    "pwd",
+    "secret",
+    "token",
+    "credential",
+    "dsn",
+    "salt",
+];
 /// So does any value whose path ends with one of these.
 const SECRET_ENDINGS: [&str; 7] = ["password", "pass", "secret", "token", "key", "keys", "pin"];
 
@@ -32,8 +45,8 @@ pub(crate) struct Model {
     format: u32,
     /// A JSON Schema without defaults.
     pub schema: Value,
-    /// The tree of the defaults, with `***` for each secret one.
-    pub defaults: Value,
+    /// A tree for each level of [`Declared::defaults`](outline::Declared::defaults), with `***` for each secret.
+    defaults: Vec<Value>,
     /// The namespaces that it extends, from the lowest to the highest precedence.
     pub bases: Vec<String>,
     pub profiles: Vec<String>,
@@ -53,23 +66,53 @@ impl Model {
     /// Builds the model of a JSON Schema. `hidden` has the secrets that the reader's namespaces mark.
     pub fn new(text: &str, hidden: &Secrets, bases: Vec<String>, profiles: Vec<String>) -> Result<Self> {
         let mut schema = schema::parse(text.as_bytes())?;
-        let mut defaults = json!({});
+        let mut defaults = Vec::new();
         for setting in outline::settings(&schema)? {
-            if let Some(default) = setting.default.clone().filter(|default| !default.is_null()) {
-                setting.insert_into(&mut defaults, default);
+            defaults.resize(defaults.len().max(setting.defaults.len()), json!({}));
+            for (tree, default) in defaults.iter_mut().zip(&setting.defaults) {
+                if let Some(default) = default.clone().filter(|default| !default.is_null()) {
+                    setting.insert_into(tree, default);
+                }
             }
         }
 
         schema::edit_subschemas(&mut schema, &|inner| {
+            if inner[FIELD_NAME]
+                .as_str()
+                .is_some_and(|name| may_be_secret(name, if inner["type"] == "string" { "x" } else { "1" }))
+            {
+                inner["writeOnly"] = true.into();
+            }
             if let Value::Object(keywords) = inner {
                 keywords.retain(|keyword, _| !DROPPED_KEYWORDS.contains(&keyword.as_str()));
             }
         });
-        let mut model = Self { format: FORMAT, schema, defaults: Value::Null, bases, profiles };
-        hidden.hide_tree(&mut defaults);
-        model.secrets().hide_tree(&mut defaults);
-        model.defaults = defaults;
-        Ok(model)
+        let model = Self { format: FORMAT, schema, defaults: Vec::new(), bases, profiles };
+        let own = model.secrets();
+        for tree in &mut defaults {
+            hidden.hide_tree(tree);
+            own.hide_tree(tree);
+        }
+        Ok(Self { defaults, ..model })
+    }
+
+    /// Returns the value that a setting has if `tree` lacks it, but keeps all others.
+    pub fn default_at(&self, pointer: &str, tree: &Value) -> Option<&Value> {
+        let mut level = 0;
+        let mut parent = tree;
+        for (depth, key) in pointers::keys(pointer).enumerate() {
+            let inner = parent.get(&key);
+            // An object that holds only this setting disappears with it.
+            if parent.as_object().is_some_and(|map| inner.is_none() || map.len() > 1) {
+                level = depth;
+            }
+            let Some(inner) = inner else { break };
+            if inner.is_null() && depth + 1 < pointers::keys(pointer).count() {
+                return None;
+            }
+            parent = inner;
+        }
+        self.defaults.get(level)?.pointer(pointer)
     }
 
     /// Returns the values that the model marks as secret, and those that look like one.

@@ -275,6 +275,10 @@ fn hint(pointer: &str, value: &Value, known: &[String]) -> String {
     {
         return " (to put a file at the root, name it _ as in _.yaml)".to_owned();
     }
+    let nested = pointer.replace('.', "/");
+    if known.contains(&nested) {
+        return format!(" (that's one key with dots; to nest it, set {})", &nested[1..]);
+    }
     if pointer.len() > NAME_BYTES_MAX {
         return String::new();
     }

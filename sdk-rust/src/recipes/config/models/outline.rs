@@ -43,7 +43,9 @@ pub(crate) struct Declared {
     pub type_name: String,
     pub choices: Vec<String>,
     pub description: String,
-    pub default: Option<Value>,
+    /// Its default for each level at which the tree may end. A model that has `db = Db(host="a")` uses that only while
+    /// nothing below `db` is set, and else the defaults of the fields.
+    pub defaults: Vec<Option<Value>>,
     pub is_required: bool,
 }
 
@@ -92,7 +94,8 @@ pub(super) fn describing<'a>(
 /// Returns the first [`SETTINGS_MAX`] settings of a schema, in its order.
 pub(crate) fn settings(root: &Value) -> Result<Vec<Declared>> {
     let mut outline = Outline { root, walk: Walk::default(), groups: Vec::new(), found: Vec::new() };
-    outline.visit(vec![root], Declared { is_required: true, ..Declared::default() })?;
+    let is_in_all_choices = true;
+    outline.visit(vec![root], is_in_all_choices, Declared { is_required: true, ..Declared::default() })?;
     Ok(outline.found)
 }
 
@@ -105,11 +108,17 @@ struct Outline<'a> {
 }
 
 impl<'a> Outline<'a> {
-    /// Adds the settings at or below `place`, which has what follows from its parents.
-    fn visit(&mut self, start: Vec<&'a Value>, mut place: Declared) -> Result<()> {
+    /// Adds the settings at or below `place`, which has the defaults of its parent. A field that only some choices of a
+    /// union have gets no default of its own.
+    fn visit(&mut self, start: Vec<&'a Value>, is_in_all_choices: bool, mut place: Declared) -> Result<()> {
         let all = describing(&mut self.walk, self.root, start)?;
-        place.default = place.default.or_else(|| all.iter().find_map(|inner| inner.get("default")).cloned());
-        place.is_required &= place.default.is_none();
+        if !place.pointer.is_empty() {
+            let own = all.iter().find_map(|inner| inner.get("default")).filter(|_| is_in_all_choices);
+            let key = pointers::keys(&place.pointer).last().unwrap_or_default();
+            let within = |parent: &Option<Value>| parent.as_ref()?.as_object()?.get(&key).or(own).cloned();
+            place.defaults = place.defaults.iter().map(within).chain([own.cloned()]).collect();
+            place.is_required &= own.is_none();
+        }
 
         let has_fields =
             |inner: &&Value| inner["properties"].as_object().is_some_and(|fields| !fields.is_empty());
@@ -135,11 +144,13 @@ impl<'a> Outline<'a> {
                 |group: &&Value| group["required"].as_array().into_iter().flatten().any(|one| one == name);
             let field = Declared {
                 pointer: pointers::join(&place.pointer, name),
-                default: place.default.as_ref().and_then(|default| default.get(name)).cloned(),
+                defaults: place.defaults.clone(),
                 is_required: place.is_required && groups.iter().all(requires),
                 ..Declared::default()
             };
-            self.visit(groups.iter().filter_map(|group| group["properties"].get(name)).collect(), field)?;
+            let start = Vec::from_iter(groups.iter().filter_map(|group| group["properties"].get(name)));
+            let is_in_all_choices = start.len() == groups.len();
+            self.visit(start, is_in_all_choices, field)?;
         }
         self.groups.pop();
         Ok(())

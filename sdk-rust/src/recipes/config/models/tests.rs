@@ -146,9 +146,10 @@ fn cf_29_a_model_that_takes_endless_work_decides_nothing() {
 
 #[test]
 fn cf_29_each_setting_has_its_type_and_its_default() {
+    let model = model(&shop());
     let describe = |setting: outline::Declared| {
-        let default =
-            setting.default.map_or(if setting.is_required { "!" } else { "-" }.into(), |one| one.to_string());
+        let default = model.default_at(&setting.pointer, &Value::Null);
+        let default = default.map_or(if setting.is_required { "!" } else { "-" }.into(), Value::to_string);
         format!("{} {:?} ({}) {default}", name_of(&setting.pointer), setting.kind, setting.type_name)
     };
     let expected = [
@@ -163,12 +164,17 @@ fn cf_29_each_setting_has_its_type_and_its_default() {
     ];
     let lines = BTreeSet::from_iter(outline::settings(&shop()).unwrap().into_iter().map(describe));
     assert_eq!(Vec::from_iter(lines), expected);
+
+    // The default of `db` applies only while nothing else below it is set.
+    let pool_size = |db: Value| model.default_at("/db/pool_size", &json!({ "db": db })).cloned();
+    assert_eq!(pool_size(json!({ "pool_size": 1 })), Some(9.into()));
+    assert_eq!(pool_size(json!({ "host": "a" })), Some(5.into()));
+    assert_eq!(pool_size(Value::Null), None);
 }
 
 #[test]
 fn cf_29_a_model_of_the_first_format_is_read() {
-    let text =
-        r#"{"format":1,"schema":{"properties":{"a":{}}},"defaults":{"a":1},"bases":["b"],"profiles":["p"]}"#;
+    let text = r#"{"format":1,"schema":{"properties":{"a":{}}},"defaults":[{"a":1}],"bases":["b"],"profiles":["p"]}"#;
     assert_eq!(json!(Model::decode(text).unwrap()), text.parse::<Value>().unwrap());
     assert!(Model::decode(&text.replace(r#""format":1"#, r#""format":2"#)).is_none());
 }

@@ -7,6 +7,7 @@ pub(super) mod ledger;
 pub(super) mod live_models;
 pub(super) mod readers;
 pub(super) mod report;
+mod running;
 pub(super) mod settings;
 pub(super) mod states;
 pub(crate) mod summary;

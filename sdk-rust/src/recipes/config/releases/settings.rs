@@ -1,33 +1,27 @@
 //! Lists the settings of a namespace: what the models declare, what is published, and what the readers run (CF-29).
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
-use std::sync::Arc;
 
 use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::history::Snapshot;
-use super::live_models::{Fleet, LiveModel};
-use super::readers::ReaderState;
+use super::running::{self, Group, Layer, layers_of, tree_for};
 use crate::error::Result;
-use crate::recipes::config::formats::item::Reading;
+use crate::recipes::config::formats::paths::Lookup;
 use crate::recipes::config::formats::slots::written_text;
-use crate::recipes::config::formats::tree::Items;
 use crate::recipes::config::formats::{edit, pointers};
-use crate::recipes::config::models::model::{Model, may_be_secret, trees};
+use crate::recipes::config::models::model::{Model, may_be_secret};
 use crate::recipes::config::models::outline::{self, Declared, SETTINGS_MAX, SettingKind, name_of};
 use crate::recipes::config::namespace::Config;
 use crate::recipes::config::secrets::cipher::is_ciphertext;
 use crate::recipes::config::secrets::masking::{MASK, Secrets};
 
-/// Readers with further combinations of a release and a model are left out.
-const GROUPS_MAX: usize = 16;
-
 /// A value that readers run.
 #[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct RunningValue {
-    /// `None` if they use their default.
+    /// Their default if none is set; `None` if that is unknown too.
     pub value: Option<String>,
     /// Number of the instances.
     pub readers: usize,
@@ -41,6 +35,10 @@ pub struct RunningValue {
 pub struct Setting {
     /// Its dotted path.
     pub name: String,
+    /// The profiles of the readers that this is about, if the setting is listed once for each.
+    pub profiles: Option<Vec<String>>,
+    /// Whether a document for certain profiles has it, so that its path alone may not address it.
+    pub is_in_profile: bool,
     pub kind: SettingKind,
     /// Describes its values; empty if no model declares it.
     #[serde(rename = "type")]
@@ -98,20 +96,25 @@ impl View {
     }
 }
 
-/// Readers that run the same values.
-struct Group {
-    ids: BTreeSet<String>,
-    runs: View,
-    /// The tree that is published for them.
-    due: Value,
-    has_rejected: bool,
+/// What is published for the readers with certain profiles.
+struct Published<'a> {
+    profiles: &'a [String],
+    all: View,
+    /// Without the namespaces that they extend.
+    own: Value,
 }
 
-/// Returns the values as a reader with this model gets them, each with its written text.
-fn tree_for(live: Option<&LiveModel>, items: &Items) -> Result<Value> {
-    let profiles = live.map(|live| &live.model.profiles[..]).unwrap_or_default();
-    let bases = live.and_then(|live| live.bases.as_deref()).unwrap_or_default();
-    Ok(trees(Reading::Written, profiles, bases, items)?.0)
+/// All that the settings are described from.
+struct Listing<'a> {
+    snapshot: &'a Snapshot,
+    /// At least one.
+    published: Vec<Published<'a>>,
+    /// Each with what it runs.
+    groups: Vec<(Group<'a>, View)>,
+    /// The documents that apply only to certain profiles.
+    conditional: Vec<Value>,
+    /// Has a value for each setting, so it shows which ones are secret before they are set.
+    probe: View,
 }
 
 impl Config {
@@ -120,142 +123,189 @@ impl Config {
     pub async fn settings(&self, show_secrets: bool) -> Result<Settings> {
         let snapshot = self.snapshot().await?;
         let fleet = self.fleet().await?;
-
-        // The model of most readers decides the order, and the profiles of the published values.
-        let mut models = Vec::from_iter(&fleet.models);
-        let count = |digest: &String| fleet.readers.iter().filter(|(_, own)| own == digest).count();
-        models.sort_by_cached_key(|(digest, _)| std::cmp::Reverse(count(digest)));
         let of_schema = schema_as_model(&snapshot);
-        let models = Vec::from_iter(models.into_iter().map(|(_, live)| live).chain(&of_schema));
+        let own = Layer::new(self.clone(), snapshot, fleet.readers.iter().map(|(reader, _)| reader));
 
-        let secrets = self.secrets_of(&snapshot, &models).await;
-        let declared = declared_by(&models);
-        let probe = View::new(probe_of(&declared), &secrets);
+        // The model of most readers decides the order, and describes the settings that several have.
+        let mut live = Vec::from_iter(&fleet.models);
+        let count = |digest: &String| fleet.readers.iter().filter(|(_, own)| own == digest).count();
+        live.sort_by_cached_key(|(digest, _)| std::cmp::Reverse(count(digest)));
+        let models = Vec::from_iter(live.iter().map(|(_, live)| &*live.model).chain(&of_schema));
+
+        let mut bases = BTreeMap::new();
+        let readable = live.iter().filter(|(_, live)| live.bases.is_some());
+        for name in BTreeSet::from_iter(readable.flat_map(|(_, live)| &live.model.bases)) {
+            bases.extend(Layer::read(self.client.config(name)).await.map(|layer| (name.as_str(), layer)));
+        }
+
+        let mut secrets = vec![own.snapshot.secrets(None).guessing(may_be_secret)];
+        secrets.extend(bases.values().map(|layer| layer.snapshot.secrets(None)));
+        secrets.extend(models.iter().map(|model| model.secrets()));
+        let mut all = declared_by(&models);
+        let probe = View::new(probe_of(&all), &secrets);
         let secrets = if show_secrets { &[][..] } else { &secrets };
-        let published = View::new(tree_for(models.first().copied(), &snapshot.items)?, secrets);
-        let profiles = models.first().map(|live| &live.model.profiles[..]).unwrap_or_default();
-        let (own, _) = trees(Reading::Written, profiles, &[], &snapshot.items)?;
-        let (groups, has_all_readers) = self.groups(&snapshot, &fleet, secrets).await;
 
-        let mut all = declared;
-        let others = undeclared(&published.shown, &own, &all);
-        all.extend(others);
-        let is_partial = !has_all_readers || all.len() >= SETTINGS_MAX;
-        all.truncate(SETTINGS_MAX);
-
-        let setting = |declared: Declared| {
-            let Declared { pointer, kind, type_name, choices, description, default, is_required } = declared;
-            let is_secret = probe.hides(&pointer) || published.hides(&pointer);
-            let is_own = own.pointer(&pointer).is_some();
-            let item = format!("{}.json", &pointer[1..]);
-            let has_item = !pointer.contains('~') && (!is_own || snapshot.items.contains_key(&item));
-            let is_outdated =
-                |group: &&Group| group.runs.whole.pointer(&pointer) != group.due.pointer(&pointer);
-            Setting {
-                name: name_of(&pointer),
-                kind,
-                type_name,
-                choices,
-                description,
-                default: default
-                    .map(|value| if probe.hides(&pointer) { MASK.into() } else { written_text(&value) }),
-                is_required,
-                is_secret,
-                published: published.text(&pointer),
-                is_inherited: !is_own && published.whole.pointer(&pointer).is_some(),
-                is_rejected: groups.iter().filter(is_outdated).any(|group| group.has_rejected),
-                running: running(&groups, &pointer),
-                item: (kind == SettingKind::Document && has_item).then_some(item),
+        let mut published: Vec<Published<'_>> = Vec::new();
+        for model in live.iter().map(|(_, live)| Some(&*live.model)).chain(live.is_empty().then_some(None)) {
+            let profiles = model.map(|model| &model.profiles[..]).unwrap_or_default();
+            if published.iter().all(|other| other.profiles != profiles) {
+                let layers = layers_of(model, &own, &bases);
+                let items = Vec::from_iter(layers.iter().map(|layer| layer.snapshot.items.clone()));
+                let all = View::new(tree_for(model, &items)?, secrets);
+                published.push(Published { profiles, all, own: tree_for(model, &items[items.len() - 1..])? });
             }
+        }
+        for Published { all: view, own, .. } in &published {
+            let others = undeclared(&view.shown, own, &all);
+            all.extend(others.into_iter().map(|declared| (declared, None)));
+        }
+
+        let (groups, has_all_readers) = running::groups(&fleet, &own, &bases).await;
+        let with_view = |group| {
+            let group: Group<'_> = group;
+            let view = View::new(group.runs.clone(), secrets);
+            (group, view)
         };
-        Ok(Settings {
-            settings: all.into_iter().map(setting).collect(),
-            has_model: !fleet.models.is_empty(),
-            is_partial,
+        let groups = groups.into_iter().map(with_view).collect();
+        let snapshot = &own.snapshot;
+        let listing =
+            Listing { snapshot, published, groups, conditional: conditional_documents(snapshot), probe };
+
+        let is_partial = !has_all_readers || all.len() >= SETTINGS_MAX;
+        let rows = all.iter().take(SETTINGS_MAX).flat_map(|(declared, model)| listing.rows(declared, *model));
+        Ok(Settings { settings: rows.collect(), has_model: !live.is_empty(), is_partial })
+    }
+}
+
+impl Listing<'_> {
+    /// Returns one row, or one for each set of profiles if those get different values.
+    fn rows(&self, declared: &Declared, model: Option<&Model>) -> Vec<Setting> {
+        let value = |index: usize| self.published[index].all.whole.pointer(&declared.pointer);
+        let is_split = (1..self.published.len()).any(|index| value(index) != value(0));
+        let count = if is_split { self.published.len() } else { 1 };
+        self.published[..count]
+            .iter()
+            .map(|published| self.row(declared, model, published, is_split))
+            .collect()
+    }
+
+    fn row(
+        &self,
+        declared: &Declared,
+        model: Option<&Model>,
+        published: &Published<'_>,
+        is_split: bool,
+    ) -> Setting {
+        let Declared { pointer, kind, type_name, choices, description, is_required, .. } = declared.clone();
+        let is_in_profile = self.conditional.iter().any(|document| document.pointer(&pointer).is_some());
+        let is_concerned = |(group, _): &&(Group<'_>, View)| match group.model {
+            Some(model) => !is_split || model.profiles == published.profiles,
+            // Only a model names the profiles of its reader.
+            None => !is_in_profile,
+        };
+
+        let mut is_rejected = false;
+        let mut ids = BTreeMap::<_, BTreeSet<&str>>::new();
+        for (group, runs) in self.groups.iter().filter(is_concerned) {
+            let is_outdated = group.runs.pointer(&pointer) != group.due.pointer(&pointer);
+            is_rejected |= is_outdated && group.has_rejected;
+            let value = runs.text(&pointer).or_else(|| self.default(group.model, &pointer, &group.runs));
+            if value.is_some() || is_outdated {
+                ids.entry((value, is_outdated)).or_default().extend(&group.ids);
+            }
+        }
+        let counted = |((value, is_outdated), ids): (_, BTreeSet<_>)| RunningValue {
+            value,
+            readers: ids.len(),
+            is_outdated,
+        };
+        let mut running = Vec::from_iter(ids.into_iter().map(counted));
+        running.sort_by_key(|value| std::cmp::Reverse(value.readers));
+
+        let default = self.default(model, &pointer, &published.all.whole);
+        let is_own = published.own.pointer(&pointer).is_some();
+        let item = format!("{}.json", &pointer[1..]);
+        let has_item = !pointer.contains('~') && (!is_own || self.snapshot.items.contains_key(&item));
+        Setting {
+            name: name_of(&pointer),
+            profiles: is_split.then(|| published.profiles.to_vec()),
+            is_in_profile,
+            kind,
+            type_name,
+            choices,
+            description,
+            is_required: is_required && default.is_none(),
+            default,
+            is_secret: self.probe.hides(&pointer) || published.all.hides(&pointer),
+            published: published.all.text(&pointer),
+            is_inherited: !is_own && published.all.whole.pointer(&pointer).is_some(),
+            is_rejected,
+            running,
+            item: (kind == SettingKind::Document && has_item).then_some(item),
+        }
+    }
+
+    /// Returns the text of the default that a model has beside the other values of `tree`.
+    fn default(&self, model: Option<&Model>, pointer: &str, tree: &Value) -> Option<String> {
+        let default = model?.default_at(pointer, tree)?;
+        // A schema may have marked it since the reader has started.
+        Some(if self.probe.hides(pointer) && *default != json!([]) {
+            MASK.into()
+        } else {
+            written_text(default)
         })
     }
-
-    /// Returns all that marks a secret: the namespace, the models, and the namespaces that those extend.
-    async fn secrets_of(&self, snapshot: &Snapshot, models: &[&LiveModel]) -> Vec<Secrets> {
-        let mut all = vec![snapshot.secrets(None).guessing(may_be_secret)];
-        all.extend(models.iter().map(|live| live.model.secrets()));
-
-        let readable = models.iter().filter(|live| live.bases.is_some());
-        for name in BTreeSet::from_iter(readable.flat_map(|live| &live.model.bases)) {
-            all.push(self.client.config(name).secrets().await.unwrap_or_else(|_| Secrets::all()));
-        }
-        all
-    }
-
-    /// Returns the readers by the values that they run, and whether that covers all of them.
-    async fn groups(&self, snapshot: &Snapshot, fleet: &Fleet, secrets: &[Secrets]) -> (Vec<Group>, bool) {
-        let mut ids = BTreeMap::<_, BTreeSet<String>>::new();
-        for (reader, digest) in &fleet.readers {
-            let rollout = snapshot.head.rollout.as_ref();
-            let is_selected =
-                rollout.is_some_and(|rollout| rollout.selects(&self.namespace, &reader.id, &reader.labels));
-            let earlier = (reader.state != ReaderState::Current).then_some(reader.release);
-            let key = (earlier, reader.state == ReaderState::Rejected, is_selected, digest);
-            ids.entry(key).or_default().insert(reader.id.clone());
-        }
-
-        let count = ids.len();
-        let mut groups = Vec::new();
-        for ((earlier, has_rejected, is_selected, digest), ids) in ids.into_iter().take(GROUPS_MAX) {
-            let group = async {
-                let live = fleet.models.get(digest);
-                let items = if is_selected { snapshot.items_with_staged() } else { snapshot.items.clone() };
-                let due = tree_for(live, &items)?;
-                let runs = match earlier {
-                    Some(release) => {
-                        tree_for(live, &self.values(snapshot, snapshot.manifest(release)?).await?)?
-                    }
-                    None => due.clone(),
-                };
-                Result::<_>::Ok(Group { ids, runs: View::new(runs, secrets), due, has_rejected })
-            };
-            // Their release may have expired.
-            groups.extend(group.await.ok());
-        }
-        let is_complete = groups.len() == count && !fleet.is_partial;
-        (groups, is_complete)
-    }
 }
 
-fn schema_as_model(snapshot: &Snapshot) -> Option<LiveModel> {
-    let text = str::from_utf8(snapshot.schema.as_ref()?).ok()?;
-    let model = Model::new(text, &Secrets::default(), Vec::new(), Vec::new()).ok()?;
-    Some(LiveModel { model: Arc::new(model), bases: None })
-}
-
-/// Returns the settings of all models with their defaults. The first model that has a setting describes it.
-fn declared_by(models: &[&LiveModel]) -> Vec<Declared> {
-    let mut seen = HashSet::new();
+fn conditional_documents(snapshot: &Snapshot) -> Vec<Value> {
     let mut all = Vec::new();
-    for LiveModel { model, .. } in models {
-        for setting in outline::settings(&model.schema).unwrap_or_default() {
-            if seen.insert(setting.pointer.clone()) {
-                let default = model.defaults.pointer(&setting.pointer).cloned();
-                all.push(Declared {
-                    is_required: setting.is_required && default.is_none(),
-                    default,
-                    ..setting
-                });
-            }
+    for (path, bytes) in &snapshot.items {
+        let profiles = Lookup::profiles(path, bytes);
+        if profiles.iter().any(|profile| !profile.is_empty()) {
+            let documents = Secrets::default().documents(path, bytes).into_iter().flatten();
+            all.extend(
+                documents.zip(profiles).filter(|(_, profile)| !profile.is_empty()).map(|(tree, _)| tree),
+            );
         }
     }
     all
 }
 
-/// Returns a tree with a value for each setting. Masking it shows which ones are secret before they are set.
-fn probe_of(declared: &[Declared]) -> Value {
+fn schema_as_model(snapshot: &Snapshot) -> Option<Model> {
+    let text = str::from_utf8(snapshot.schema.as_ref()?).ok()?;
+    Model::new(text, &Secrets::default(), Vec::new(), Vec::new()).ok()
+}
+
+/// A setting, with the model that declares it.
+type Entry<'a> = (Declared, Option<&'a Model>);
+
+/// Returns the settings of all models. The first model that has a setting describes it.
+fn declared_by<'a>(models: &[&'a Model]) -> Vec<Entry<'a>> {
+    let mut seen = HashSet::new();
+    let mut all = Vec::new();
+    for model in models {
+        let settings = outline::settings(&model.schema).unwrap_or_default().into_iter();
+        all.extend(
+            settings
+                .filter(|setting| seen.insert(setting.pointer.clone()))
+                .map(|setting| (setting, Some(*model))),
+        );
+    }
+    all
+}
+
+/// Returns a tree with a value for each setting.
+fn probe_of(declared: &[Entry<'_>]) -> Value {
     let mut tree = json!({});
-    for setting in declared {
+    for (setting, model) in declared {
+        let default = || model.and_then(|model| model.default_at(&setting.pointer, &Value::Null));
         let value = match setting.kind {
             SettingKind::Text => "x".into(),
             SettingKind::Integer | SettingKind::Number => 1.into(),
             SettingKind::Boolean | SettingKind::Choice => true.into(),
-            SettingKind::Document => setting.default.clone().unwrap_or_else(|| json!(["x"])),
+            SettingKind::Document => {
+                default().filter(|list| **list != json!([])).cloned().unwrap_or_else(|| json!(["x"]))
+            }
         };
         setting.insert_into(&mut tree, value);
     }
@@ -263,12 +313,15 @@ fn probe_of(declared: &[Declared]) -> Value {
 }
 
 /// Returns the single values and the lists of `own` that no setting covers. `shown` lacks the names within secrets.
-fn undeclared(shown: &Value, own: &Value, declared: &[Declared]) -> Vec<Declared> {
-    let covered: HashSet<_> = declared.iter().map(|setting| &setting.pointer).collect();
+fn undeclared(shown: &Value, own: &Value, declared: &[Entry<'_>]) -> Vec<Declared> {
+    let covered: HashSet<_> = declared.iter().map(|(setting, _)| &setting.pointer).collect();
     let mut found = Vec::new();
     let mut pending = vec![(String::new(), shown)];
     while let Some((pointer, value)) = pending.pop() {
-        if covered.contains(&pointer) || own.pointer(&pointer).is_none() {
+        if covered.contains(&pointer)
+            || pointer.starts_with("/spring.config.")
+            || own.pointer(&pointer).is_none()
+        {
             continue;
         }
         match value {
@@ -283,22 +336,4 @@ fn undeclared(shown: &Value, own: &Value, declared: &[Declared]) -> Vec<Declared
         }
     }
     found
-}
-
-/// Returns the values at `pointer` that readers run, the most common first.
-fn running(groups: &[Group], pointer: &str) -> Vec<RunningValue> {
-    let mut ids = BTreeMap::<_, BTreeSet<&String>>::new();
-    for Group { ids: readers, runs, due, .. } in groups {
-        let is_outdated = runs.whole.pointer(pointer) != due.pointer(pointer);
-        ids.entry((runs.text(pointer), is_outdated)).or_default().extend(readers);
-    }
-
-    let value = |((value, is_outdated), ids): (_, BTreeSet<_>)| RunningValue {
-        value,
-        readers: ids.len(),
-        is_outdated,
-    };
-    let mut values = Vec::from_iter(ids.into_iter().map(value));
-    values.sort_by_key(|value| std::cmp::Reverse(value.readers));
-    values
 }

@@ -363,7 +363,13 @@ fn collect(
             matches!(inner.kind(), Kind::Type { .. }) && inner.instance_path() == error.instance_path()
         };
         let failed = context.iter().filter(|branch| !branch.is_empty());
-        let nearest = failed.min_by_key(|branch| (branch.iter().any(is_other_type), branch.len()));
+        // In a tagged union, the tag selects the branch.
+        let is_other_tag = |inner: &ValidationError<'_>| {
+            matches!(inner.kind(), Kind::Constant { .. }) && inner.instance_path() != error.instance_path()
+        };
+        let nearest = failed.min_by_key(|branch| {
+            (branch.iter().any(is_other_type), branch.iter().any(is_other_tag), branch.len())
+        });
         if let Some(nearest) = nearest {
             for inner in nearest {
                 collect(inner, secrets, faults, mistyped);

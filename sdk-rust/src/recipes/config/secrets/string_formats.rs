@@ -1,14 +1,14 @@
 //! The keyword `format` of JSON Schema. A check refuses only what neither pydantic nor zod would accept (CF-15), so most
 //! are wider than the RFCs.
 
-use std::net::Ipv6Addr;
+use std::net::{Ipv4Addr, Ipv6Addr};
 
 use serde_json::{Value, json};
 
 type Check = fn(&str) -> bool;
 
 /// These replace the library's checks.
-pub(super) const CHECKS: [(&str, Check); 14] = [
+pub(super) const CHECKS: [(&str, Check); 15] = [
     ("uri", has_scheme),
     ("iri", has_scheme),
     ("multi-host-uri", has_scheme),
@@ -21,7 +21,8 @@ pub(super) const CHECKS: [(&str, Check); 14] = [
     ("email", |text| text.contains('@')),
     ("idn-email", |text| text.contains('@')),
     ("hostname", |text| !text.is_empty() && !text.contains([' ', '/', ':'])),
-    ("ipv6", |text| text.split('%').next().is_some_and(|address| address.parse::<Ipv6Addr>().is_ok())),
+    ("ipv6", is_ipv6),
+    ("ipvanyaddress", |text| is_ipv6(text) || text.parse::<Ipv4Addr>().is_ok()),
     // Each language has its own syntax.
     ("regex", |_| true),
 ];
@@ -71,6 +72,10 @@ fn is_timedelta(text: &str) -> bool {
     let after_number = unsigned.trim_start_matches(|next: char| next.is_ascii_digit());
     let has_unit = after_number != unsigned && after_number.trim_start().starts_with([':', 'd', 'D']);
     is_number(text) || unsigned.starts_with('P') || has_unit
+}
+
+fn is_ipv6(text: &str) -> bool {
+    text.split('%').next().is_some_and(|address| address.parse::<Ipv6Addr>().is_ok())
 }
 
 fn is_uuid(text: &str) -> bool {
