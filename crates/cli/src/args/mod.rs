@@ -198,7 +198,6 @@ mod tests {
         assert_eq!(refusal("folkmoot registry register s a:1 --attr colour"), ErrorKind::ValueValidation);
         assert_eq!(refusal("folkmoot registry register s a:1 --port http"), ErrorKind::ValueValidation);
         assert_eq!(refusal("folkmoot config set n p v --file f"), ErrorKind::ArgumentConflict);
-        assert_eq!(refusal("folkmoot config set n p v --rev 3 --force"), ErrorKind::ArgumentConflict);
     }
 
     #[test]

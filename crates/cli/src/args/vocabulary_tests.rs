@@ -116,7 +116,10 @@ fn every_command_has_its_synonyms_and_its_plural() {
         assert!(!["del", "rm", "ls"].contains(&name), "{path}");
         // The store makes a token, whereas `add` stores what the caller supplies.
         assert!(name != "create" || path == "token create", "{path}");
-        assert!(name != "remove" || path == "member remove", "{path}");
+        assert!(
+            name != "remove" || ["member", "cluster"].contains(&parent),
+            "only members are removed: {path}"
+        );
 
         // This also fails if two commands of one group are synonyms.
         for synonym in SYNONYMS.iter().filter(|names| names.contains(&name)).copied().flatten() {

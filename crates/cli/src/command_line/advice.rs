@@ -22,8 +22,13 @@ const REMOVE_INSTANCE: &str =
 const TOP_LEVEL: &str = "";
 const ANY_COMMAND: &str = "*";
 /// A command, the words that it refuses, and what to do instead. A word stands for its synonyms too.
-const ADVICE: [(&str, &[&str], &str); 29] = [
-    (TOP_LEVEL, &["status", "health", "cluster"], "`folkmoot inspect` checks the cluster"),
+const ADVICE: [(&str, &[&str], &str); 30] = [
+    (TOP_LEVEL, &["status", "health"], "`folkmoot inspect` checks the cluster"),
+    (
+        "cluster",
+        &["status", "health", "list"],
+        "`folkmoot inspect` checks the cluster, and lists its members",
+    ),
     (TOP_LEVEL, &["list"], "`folkmoot get PREFIX --prefix --keys-only` lists keys"),
     (TOP_LEVEL, &["unlock"], "stop the holder, or revoke its lease: `folkmoot locks -w json` shows both"),
     (TOP_LEVEL, &["logs"], "a member logs to its standard error; `folkmoot history KEY` lists changes"),
