@@ -60,7 +60,12 @@ fn for_cluster_file(node: &NodeHandle) -> Vec<SharedSetting> {
     vec![
         setting(
             CLUSTER_FILE,
-            format!("{} with secrets {}", ca_fingerprint(&file.ca), file.listing.checksum()),
+            format!(
+                "{} and version {} of the secrets {}",
+                ca_fingerprint(&file.ca),
+                file.listing.lineage.len(),
+                file.listing.checksum()
+            ),
         ),
         setting(LISTED_VOTERS, listed_voters.as_ref().unwrap_or(&file.listing.voters)),
     ]

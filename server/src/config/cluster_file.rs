@@ -49,8 +49,7 @@ impl ClusterListing {
     /// # Errors
     /// The file would bring back retired secrets, or lose a backup key.
     pub fn check_follows(&self, known: &str) -> Result<(), &'static str> {
-        let reason =
-            "the cluster file is an outdated copy, which lacks the secrets of a later `cluster rotate`";
+        let reason = "the cluster file is an outdated copy, or has diverged: it lacks the secrets of a `cluster rotate`";
         if self.lineage.iter().any(|checksum| checksum == known) { Ok(()) } else { Err(reason) }
     }
 }

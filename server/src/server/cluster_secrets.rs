@@ -15,7 +15,8 @@ pub fn advance(config: &Config, dir: &DataDir) -> Result<(), StartError> {
     let known = str::from_utf8(&record).ok().and_then(|text| text.strip_prefix(FORMAT));
     if let Some(Err(reason)) = known.map(|known| file.listing.check_follows(known)) {
         return Err(ConfigError(format!(
-            "{reason}: use the current one; if that is lost, delete {}; path={}",
+            "{reason}; use the file of this member's last start; to give that one up, keep it for its backup keys, and \
+             delete {}; path={}",
             config.data_dir.join("member/cluster-secrets").display(),
             file.path.display()
         ))

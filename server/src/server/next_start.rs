@@ -93,7 +93,7 @@ fn follow_cluster_file(file: &ClusterFile, results: &NextStart) -> Outcome {
     }
     listing
         .check_follows(file.listing.checksum())
-        .map_err(|reason| format!("{reason}: put the current one back; path={}", file.path.display()))?;
+        .map_err(|reason| format!("{reason}; put the current one back; path={}", file.path.display()))?;
     *results.listed_voters.lock() = Some(listing.voters);
     Ok(())
 }

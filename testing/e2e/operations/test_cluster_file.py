@@ -35,9 +35,17 @@ def test_the_guide_leads_to_a_monitored_cluster_an_agent_and_a_service(site):
     members = [Machine(site, f"m{number}") for number in (1, 2, 3)]
     service, agent, prometheus = site.address(), site.address(), site.address()
     places = {f"m{number}=10.0.0.{number}": member.spec for number, member in enumerate(members, 1)}
-    places |= {"s3://backups/folkmoot": f"file://{site.folder}/backups", "10.0.0.7": HOST, "8080": service.split(":")[1]}
+    places |= {
+        "s3://backups/folkmoot": f"file://{site.folder}/backups",
+        "10.0.0.7": HOST,
+        "8080": service.split(":")[1],
+    }
     (site.folder / "backups").mkdir()
-    site.env |= {"HOME": str(site.folder), "TMPDIR": str(site.folder), "PATH": f"{site.link('folkmoot').parent}:{site.env['PATH']}"}
+    site.env |= {
+        "HOME": str(site.folder),
+        "TMPDIR": str(site.folder),
+        "PATH": f"{site.link('folkmoot').parent}:{site.env['PATH']}",
+    }
 
     def command(part):
         [line] = [line for line in commands if part in line]
@@ -69,7 +77,9 @@ def test_the_guide_leads_to_a_monitored_cluster_an_agent_and_a_service(site):
     site.run("-ec", command("--prometheus"), program="sh")
     config = site.folder / "monitoring/prometheus.yml"
     config.write_text(config.read_text().replace("15s", "1s"))
-    site.spawn(*shlex.split(command("--config.file")), f"--web.listen-address={prometheus}", log=site.folder / "prometheus.log")
+    site.spawn(
+        *shlex.split(command("--config.file")), f"--web.listen-address={prometheus}", log=site.folder / "prometheus.log"
+    )
 
     def query(expression):
         return json.load(browser.open(f"http://{prometheus}/api/v1/query?query={expression}"))["data"]["result"]
@@ -181,6 +191,7 @@ def test_an_upgrade_and_new_keys_cost_no_write(site):
     with service.working():
         site.run("cluster", "rotate", "ca", "--finish")
         site.run("cluster", "rotate", "password")
+        site.run("cluster", "rotate", "backup-key")
         assert "rotate password" in site.run("cluster", "login", fails=True)
         cluster.restart_in_turn(service.advance)
 
@@ -196,7 +207,10 @@ def test_certificates_are_renewed_through_several_lifetimes(site):
 
     def expiry():
         host, port = first.endpoint.split(":")
-        with socket.create_connection((host, port)) as plain, first.tls.wrap_socket(plain, server_hostname="store.test") as tls:
+        with (
+            socket.create_connection((host, port)) as plain,
+            first.tls.wrap_socket(plain, server_hostname="store.test") as tls,
+        ):
             return ssl.cert_time_to_seconds(tls.getpeercert()["notAfter"])
 
     start = expiry()
@@ -248,7 +262,9 @@ def test_a_wrong_file_is_refused_and_changes_nothing(site):
     cluster = FileCluster(site).start()
     member = cluster.members[0]
     own = member.file.read_text()
-    site.run("cluster", "init", *(member.spec for member in cluster.members), "--no-backups", "--cluster-file=other.yaml")
+    site.run(
+        "cluster", "init", *(member.spec for member in cluster.members), "--no-backups", "--cluster-file=other.yaml"
+    )
     other = (site.folder / "other.yaml").read_text()
 
     member.file.write_text(other)
@@ -295,7 +311,9 @@ def test_an_outdated_copy_brings_no_secret_back(site):
     until(lambda: "outdated copy" in member.latest_log())
     member.stop()
     # Nobody can tell that a copy has diverged while the cluster is down, except a member.
-    site.run("cluster", "rotate", "password", "--cluster-file", member.file, env=colleague)
+    rotation = ["cluster", "rotate", "password", "--cluster-file", member.file, "--command-timeout=1s"]
+    assert "--force" in site.run(*rotation, env=colleague, fails=True)
+    site.run(*rotation, "--force", env=colleague)
     assert "outdated copy" in refusal_of(member)
 
     cluster.file.write_text(cluster.file.read_text().replace("bcrypt-cost: 4", "auto-compaction-retention: 1day"))
@@ -311,7 +329,9 @@ def test_init_overwrites_nothing_and_asks_for_backups(site):
     before = content_of(site.folder)
 
     assert "the file exists" in site.run(*init, "--no-backups", fails=True)
-    assert "the context exists" in site.run(*init, "--no-backups", "--context=prod", "--cluster-file=b.yaml", fails=True)
+    assert "the context exists" in site.run(
+        *init, "--no-backups", "--context=prod", "--cluster-file=b.yaml", fails=True
+    )
     assert content_of(site.folder) == before
     assert "--name" in site.run("serve", "--cluster-file", FILE, fails=True)
 

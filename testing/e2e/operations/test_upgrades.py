@@ -7,6 +7,7 @@ import os
 import shutil
 import subprocess
 import threading
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -47,7 +48,7 @@ def previous():
 
 
 @contextlib.contextmanager
-def repeating(*steps):
+def repeating(*steps: Callable[[], object]) -> Iterator[None]:
     """Repeats each step on a thread of its own. Raises its error at the end."""
     done = threading.Event()
 

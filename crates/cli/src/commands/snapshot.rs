@@ -353,6 +353,9 @@ impl TargetArgs {
 
 pub(super) fn restore(context: &Context, args: RestoreArgs) -> Result<()> {
     let config = args.target.config()?;
+    if let Some(file) = &config.cluster_file {
+        super::cluster::note_if_outdated(&file.path);
+    }
     let changes = args.target.changes(RECOVERY_REVISION_BUMP)?;
 
     let progress = Progress::of_path("Restoring", &config.data_dir);

@@ -78,7 +78,7 @@ impl AddArgs {
         if listed.get(name) != Some(address) {
             editor.add_member(name, address, self.observer).map_err(Failure::new)?;
         }
-        invocation.check_is_current(editor.file(), &client).await?;
+        invocation.check_is_current(editor.file(), &invocation.connection(editor.file())?, &client).await?;
         let member = match member_at(&client, address).await? {
             Some(known)
                 if known.is_observer == self.observer && [name, ""].contains(&known.name.as_str()) =>
@@ -131,7 +131,7 @@ impl RemoveArgs {
         }
 
         // The member exits during the call, so the others have to answer it.
-        invocation.check_is_current(file, &invocation.connect(file).await?).await?;
+        invocation.connect_if_current(file).await?;
         editor.remove_member(name).map_err(Failure::new)?;
         let client = invocation.connect(editor.file()).await?;
         if let Some(Member { id, .. }) = member_at(&client, &address).await? {

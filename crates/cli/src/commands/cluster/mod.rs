@@ -165,6 +165,17 @@ impl InitArgs {
     }
 }
 
+/// Warns if this workstation has seen newer secrets than a file has. A restore must still work with it.
+pub(super) fn note_if_outdated(path: &Path) {
+    if let Ok(file) = ClusterFile::read(path)
+        && let Err(reason) = saved_login::check_follows(&file)
+    {
+        note(&format!(
+            "Warning: {reason}. Start the members with the current file, or they use retired keys."
+        ));
+    }
+}
+
 /// Returns the member's setting [`CLUSTER_FILE`]; empty if it runs without a file.
 async fn secrets_of_member(connection: &ConnectOptions, endpoint: &str) -> Result<String> {
     let member = connection.member(endpoint).await?;
@@ -201,12 +212,9 @@ impl Invocation<'_> {
 
     fn edit(&self) -> Result<Editor> {
         let editor = Editor::open(&self.path).map_err(Failure::new)?;
-        let known = ContextsFile::locate()
-            .ok()
-            .and_then(|contexts| saved_login::known_secrets(&contexts, editor.file()));
-        if let Some(Err(reason)) = known.map(|known| editor.file().listing().check_follows(&known)) {
+        if let Err(reason) = saved_login::check_follows(editor.file()) {
             return Err(Failure::new(format!(
-                "{reason}: use the current one; if no member has used that, run `folkmoot cluster login` with this one; \
+                "{reason}; use the current one; if no member has used that, run `folkmoot cluster login` with this one; \
                  path={}",
                 self.path.display()
             )));
@@ -214,9 +222,33 @@ impl Invocation<'_> {
         Ok(editor)
     }
 
+    /// Like [`Self::check_is_current`], but also logs in with the context's password, which a new one replaces only when
+    /// a member restarts. Fails if the cluster cannot be asked.
+    async fn confirm_is_current(&self, file: &ClusterFile) -> Result<()> {
+        let of_file = self.connection(file)?;
+        let saved = saved_login::password(file).filter(|saved| *saved != file.secrets.root_password);
+        let mut reason = String::new();
+        for password in saved.into_iter().chain([file.secrets.root_password.clone()]) {
+            let connection = ConnectOptions { credentials: Some((ROOT.into(), password)), ..of_file.clone() };
+            reason = match connection.try_login().await {
+                Ok(Ok(client)) => return self.check_is_current(file, &connection, &client).await,
+                Ok(Err(refusal)) => refusal.message().to_owned(),
+                Err(failure) => failure.message().to_owned(),
+            };
+        }
+        Err(Failure::new(format!(
+            "cannot ask the cluster whether this copy of the file is current, and an outdated one would lose keys: use a \
+             member's copy, or pass --force if it is one; {reason}"
+        )))
+    }
+
     /// Fails if a member runs with secrets that the file lacks, and warns of a member that it lacks.
-    async fn check_is_current(&self, file: &ClusterFile, client: &Client) -> Result<()> {
-        let connection = &self.connection(file)?;
+    async fn check_is_current(
+        &self,
+        file: &ClusterFile,
+        connection: &ConnectOptions,
+        client: &Client,
+    ) -> Result<()> {
         let members = client.messages().member_list(MemberListRequest::default()).await?.members;
         let listed = Vec::from_iter(file.members().map(|(_, address)| address.peer_url()));
         for member in members.iter().filter(|member| !member.peer_urls.iter().any(|url| listed.contains(url)))
@@ -233,7 +265,7 @@ impl Invocation<'_> {
             let checksum = reported.rsplit(' ').next().unwrap_or_default();
             file.listing().check_follows(checksum).map_err(|reason| {
                 Failure::new(format!(
-                    "{reason}: copy the current one from a member; path={}",
+                    "{reason}; copy the current one from a member; path={}",
                     self.path.display()
                 ))
             })?;
@@ -278,16 +310,22 @@ impl Invocation<'_> {
             Err(error) if error.kind() == ErrorKind::AuthFailed => Err(Failure::new(format!(
                 "root has another password than the cluster file: if this file is new, restart a member with it; if \
                  it's outdated, use the current one; if someone has changed the password, run `folkmoot cluster \
-                 rotate password` and restart a member with the result; path={}",
+                 rotate password --force` and restart a member with the result; path={}",
                 self.path.display()
             ))),
             Err(error) => Err(error.into()),
         }
     }
 
+    async fn connect_if_current(&self, file: &ClusterFile) -> Result<Client> {
+        let client = self.connect(file).await?;
+        self.check_is_current(file, &self.connection(file)?, &client).await?;
+        Ok(client)
+    }
+
     async fn log_in(&self) -> Result<()> {
         let file = self.read()?;
-        self.check_is_current(&file, &self.connect(&file).await?).await?;
+        self.connect_if_current(&file).await?;
         let name = saved_login::save(&file, self.globals.context_name(), || Ok(()))?;
         let text = format!("Context {name} is current, and logs in as {ROOT}");
         self.printer.print(|| plain::lines([text]), || json!({ "context": name }))

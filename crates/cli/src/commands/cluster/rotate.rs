@@ -9,7 +9,7 @@ use serde_json::json;
 
 use super::{Invocation, secrets_of_member};
 use crate::failure::{Failure, Result};
-use crate::output::{note, plain};
+use crate::output::plain;
 use crate::settings::cluster_file::{ClusterFile, Secrets};
 
 /// Replace the CA, root's password or the key of the backups
@@ -19,6 +19,9 @@ use crate::settings::cluster_file::{ClusterFile, Secrets};
 pub struct RotateArgs {
     #[command(subcommand)]
     secret: Rotated,
+    /// Don't ask the cluster whether this copy of the file is current, as when it's down or root's password is lost
+    #[arg(long, global = true)]
+    force: bool,
 }
 
 #[derive(Subcommand)]
@@ -92,10 +95,8 @@ impl RotateArgs {
                 ("New backup key added", "Then run `folkmoot backup now`.")
             }
         };
-        // Without a login, as after the loss of the password, each member still checks the file at its start.
-        match invocation.connect(editor.file()).await {
-            Ok(client) => invocation.check_is_current(editor.file(), &client).await?,
-            Err(_) => note("The cluster can't be asked whether this copy of the file is the current one."),
+        if !self.force {
+            invocation.confirm_is_current(editor.file()).await?;
         }
         editor.set_secrets(&secrets).map_err(Failure::new)?;
         invocation.save(editor)?;

@@ -89,9 +89,18 @@ pub fn refresh(contexts: &ContextsFile, file: &ClusterFile) -> Result<()> {
     })
 }
 
-/// Returns the checksum of the secrets that the contexts of this cluster were saved or refreshed with.
-pub fn known_secrets(contexts: &ContextsFile, file: &ClusterFile) -> Option<String> {
-    std::fs::read_to_string(folder(contexts, file).join(SECRETS)).ok()
+fn read(file: &ClusterFile, name: &str) -> Option<String> {
+    std::fs::read_to_string(folder(&ContextsFile::locate().ok()?, file).join(name)).ok()
+}
+
+/// Returns the password with which the contexts of this cluster log in.
+pub fn password(file: &ClusterFile) -> Option<String> {
+    read(file, PASSWORD)
+}
+
+/// Fails if the contexts of this cluster were saved or refreshed with secrets that the file lacks.
+pub fn check_follows(file: &ClusterFile) -> std::result::Result<(), &'static str> {
+    read(file, SECRETS).map_or(Ok(()), |known| file.listing().check_follows(&known))
 }
 
 /// Replaces a file atomically. Only its owner can read it.
