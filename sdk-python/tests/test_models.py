@@ -72,7 +72,7 @@ PYDANTIC_TYPES: dict[str, Any] = {
     "address": IPv4Address,
     "size": pydantic.ByteSize,
     "hidden": SecretStr,
-    "skipped": Annotated[int, pydantic.SkipValidation()],
+    "skipped": pydantic.SkipValidation[int],
     "stripped": Annotated[str, StringConstraints(strip_whitespace=True, max_length=1)],
     "caseless": Annotated[str, Field(pattern=re.compile("^YES$", re.I))],
     "split": Annotated[list[str], BeforeValidator(lambda value: str(value).split(","))],
@@ -132,8 +132,8 @@ def test_cf_29_nothing_that_the_reader_accepts_is_refused(
 
 
 class Database(BaseModel):
-    pool_size: int = Field(5, description="Connections to keep open")
-    code: str = Field("hunter2", json_schema_extra={"writeOnly": True})
+    pool_size: int = Field(default=5, description="Connections to keep open")
+    code: str = Field(default="hunter2", json_schema_extra={"writeOnly": True})
 
 
 class Shop(BaseModel, populate_by_name=True, extra="forbid"):
@@ -163,7 +163,7 @@ def test_cf_29_settings_are_listed_without_the_defaults_of_secrets(store: Store,
     with Client(store.endpoint, request_timeout=20) as client, client.config(name).typed(Shop):
         assert name in cli(store, "config", "list").stdout
         assert "rsp (did you mean rps?); correct it, or pass --force" in run("set rsp 1").stderr
-        for command in "set rate 1 --dry-run", "set max_items 2 --dry-run", "set rps 7 --wait":
+        for command in "set rate 1 --dry-run", "set max_items 2 --wait", "set rps 7 --wait":
             assert run(command).returncode == 0
         assert "published" in (forced := run("set rps 500 --force --wait")).stdout
         assert "maximum of 100" in forced.stderr
@@ -172,6 +172,7 @@ def test_cf_29_settings_are_listed_without_the_defaults_of_secrets(store: Store,
         assert rows()["rps"] == "integer, <= 100 10 500 (rejected) 7 -"
         assert rows()["db.pool_size"] == "integer 9 - 9 Connections to keep open"
         assert rows()["db.code"] == rows()["t"] == "string *** - *** -"
+        assert rows()["maxItems"] == "integer 1 - 2 -"
         assert rows()["lucky"] == "integer *** - *** -"
         assert rows()["spare.pool_size"].startswith("integer - - - ")
         assert rows()["made.pool_size"].startswith("integer 5 - 5 ")

@@ -58,7 +58,7 @@ def is_closed(kind: type[enum.Enum]) -> bool:
 
 def factory_default(factory: object) -> list[Any] | Schema | None:
     """Return the JSON that gives the same as a factory, if that is known. A call could have effects."""
-    if factory in (list, set, tuple):
+    if factory is list or factory is set or factory is tuple:
         return []
     is_model = dataclasses.is_dataclass(factory) or hasattr(factory, "model_json_schema")
     return {} if factory is dict or is_model else None

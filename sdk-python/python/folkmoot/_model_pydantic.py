@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Callable
 from typing import Any
 
 from pydantic.json_schema import GenerateJsonSchema
@@ -46,8 +47,8 @@ def _runs_own_code(core: Schema, config: Any) -> bool:
 def _accepted_paths(name: str, field: Schema, config: Any) -> list[list[Any]]:
     """Return the paths from which a field may take its value. Only an ``AliasPath`` has several keys."""
     alias = field.get("validation_alias", name)
-    path_or_choices = [alias] if isinstance(alias, str) else alias
-    paths = path_or_choices if isinstance(path_or_choices[0], list) else [path_or_choices]
+    path_or_choices: list[Any] = [alias] if isinstance(alias, str) else alias
+    paths: list[Any] = path_or_choices if isinstance(path_or_choices[0], list) else [path_or_choices]
     takes_name = config.populate_by_name or getattr(config, "validate_by_name", False)
     return [*paths, [name]] if takes_name else paths
 
@@ -56,7 +57,7 @@ class _Generator(GenerateJsonSchema):
     ignored_warning_kinds = {"skipped-choice", "non-serializable-default", "skipped-discriminator"}  # noqa: RUF012
 
     def build_schema_type_to_method(self) -> Any:
-        def widening(method: Any) -> Any:
+        def widening(method: Any) -> Callable[[Schema], Schema]:
             return lambda core: self._widened(core, method(core))
 
         return {kind: widening(method) for kind, method in super().build_schema_type_to_method().items()}
@@ -111,6 +112,8 @@ class _Generator(GenerateJsonSchema):
                 own["x-field"] = name
 
             for key, *rest in (path for path in paths if path != [listed]):
+                if not rest:
+                    own.setdefault("x-aliases", []).append(key)
                 escaped = re.sub(r"[\\^$.*+?()\[\]{}|]", r"\\\g<0>", key)
                 schema.setdefault("patternProperties", {})[f"^{escaped}$"] = {} if rest else own
                 schema["required"] = [one for one in schema.get("required", []) if one not in (name, listed)]

@@ -137,9 +137,9 @@
           </td>
           <td class="end">
             {#if mayPublish && isEditable(row)}
-              <button onclick={() => edit(row)}>Edit</button>
+              <button type="button" onclick={() => edit(row)}>Edit</button>
               {#if row.published !== null && !row.is_inherited && !row.is_required}
-                <button onclick={() => reset(row)}>{row.type ? 'Reset' : 'Delete'}</button>
+                <button type="button" onclick={() => reset(row)}>{row.type ? 'Reset' : 'Delete'}</button>
               {/if}
             {:else if row.is_in_profile || (row.published !== null && !row.is_inherited)}
               <a href={here({ tab: 'values', filter: row.name })}>Show where it’s stored</a>

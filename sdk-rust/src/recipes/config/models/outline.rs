@@ -43,6 +43,8 @@ pub(crate) struct Declared {
     pub type_name: String,
     pub choices: Vec<String>,
     pub description: String,
+    /// The pointers of its other names, from the keyword `x-aliases`.
+    pub aliases: Vec<String>,
     /// Its default for each level at which the tree may end. A model that has `db = Db(host="a")` uses that only while
     /// nothing below `db` is set, and else the defaults of the fields.
     pub defaults: Vec<Option<Value>>,
@@ -193,7 +195,11 @@ fn describe(all: &[&Value], place: Declared) -> Declared {
         if alternatives.is_empty() { "any".to_owned() } else { shortened(&alternatives.join(" | ")) };
     let description =
         all.iter().find_map(|inner| inner["description"].as_str()).map(shortened).unwrap_or_default();
-    Declared { kind, type_name, choices, description, ..place }
+
+    let (parent, _) = place.pointer.rsplit_once('/').unwrap_or_default();
+    let names = all.iter().filter_map(|inner| inner["x-aliases"].as_array()).flatten().take(CHOICES_MAX);
+    let aliases = names.filter_map(|name| Some(pointers::join(parent, name.as_str()?))).collect();
+    Declared { kind, type_name, choices, description, aliases, ..place }
 }
 
 /// Describes one type of a subschema; `None` for null.

@@ -25,6 +25,8 @@ pub(super) struct Group<'a> {
     /// The tree that is published for them.
     pub due: Value,
     pub has_rejected: bool,
+    /// The values of their own namespace, if it's unknown which ones they run of another.
+    pub known: Option<Value>,
 }
 
 /// One of the namespaces from which readers build their tree.
@@ -41,6 +43,8 @@ struct Position {
     earlier: Option<i64>,
     /// Whether the layer's rollout selects it.
     is_selected: bool,
+    /// Whether the reader is behind, and may not report in this layer.
+    is_unknown: bool,
 }
 
 impl Layer {
@@ -65,12 +69,11 @@ impl Layer {
 
     fn position(&self, reader: &ReaderStatus) -> Position {
         let head = &self.snapshot.head;
-        // A reader may lack the permission to report in a namespace that it extends.
-        let presumed = (reader.state != ReaderState::Current && head.stable > 0).then_some(head.stable);
         let reported = self.earlier.get(&(reader.id.clone(), reader.process.clone()));
         let selects = |rollout: &Rollout| rollout.selects(&self.config.namespace, &reader.id, &reader.labels);
         Position {
-            earlier: reported.copied().unwrap_or(presumed),
+            earlier: reported.copied().flatten(),
+            is_unknown: reported.is_none() && reader.state != ReaderState::Current,
             is_selected: head.rollout.as_ref().is_some_and(selects),
         }
     }
@@ -122,13 +125,15 @@ pub(super) async fn groups<'a>(
     let mut groups = Vec::new();
     for ((digest, positions, has_rejected), ids) in ids.into_iter().take(GROUPS_MAX) {
         let model = model_of(digest);
+        let has_unknown = positions.iter().any(|position| position.is_unknown);
         let group = async {
             let mut all: (Vec<_>, Vec<_>) = Default::default();
             for (layer, position) in layers_of(model, own, bases).into_iter().zip(positions) {
                 all.extend([layer.items(position).await?]);
             }
             let (runs, due) = (tree_for(model, &all.0)?, tree_for(model, &all.1)?);
-            Result::<_>::Ok(Group { ids, model, runs, due, has_rejected })
+            let known = has_unknown.then(|| tree_for(model, &all.0[all.0.len() - 1..])).transpose()?;
+            Result::<_>::Ok(Group { ids, model, runs, due, has_rejected, known })
         };
         // Their release may have expired.
         groups.extend(group.await.ok());

@@ -209,7 +209,12 @@ impl Listing<'_> {
         for (group, runs) in self.groups.iter().filter(is_concerned) {
             let is_outdated = group.runs.pointer(&pointer) != group.due.pointer(&pointer);
             is_rejected |= is_outdated && group.has_rejected;
-            let value = runs.text(&pointer).or_else(|| self.default(group.model, &pointer, &group.runs));
+            if group.known.as_ref().is_some_and(|known| known.pointer(&pointer).is_none()) {
+                continue;
+            }
+
+            let set = [&pointer].into_iter().chain(&declared.aliases).find_map(|place| runs.text(place));
+            let value = set.or_else(|| self.default(group.model, &pointer, &group.runs));
             if value.is_some() || is_outdated {
                 ids.entry((value, is_outdated)).or_default().extend(&group.ids);
             }
