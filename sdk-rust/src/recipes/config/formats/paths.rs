@@ -1,7 +1,7 @@
 //! Decides whether a name is an item or a dotted path, and finds the value that a path addresses (CF-27).
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
 
 use bytes::Bytes;
@@ -142,7 +142,7 @@ impl Lookup {
     pub fn note(&self, items: &[(String, Bytes)], name: &str) -> Option<String> {
         let items = Items::from_iter(items.iter().cloned());
         match self.target_among(&items, name).ok()? {
-            Target::Missing if self.flat_place(&items, name).is_some() => None,
+            Target::Missing if self.flat_place(&items, &mut BTreeMap::new(), name).is_some() => None,
             Target::Missing => {
                 let item = self.new_item(name).ok().filter(|item| item != name)?;
                 Some(format!("no value has this path yet, so it becomes a new item; item={item:?}"))
@@ -283,11 +283,20 @@ impl Lookup {
     }
 
     /// Returns the item and the position of a new value that an item of its own would put elsewhere in the tree. That is
-    /// so if its nearest map has flat keys such as `com.acme.a`, or lies below one.
-    fn flat_place(&self, items: &Items, path: &str) -> Option<(String, Position)> {
+    /// so if its nearest map has flat keys such as `com.acme.a`, or lies below one. `parsed` keeps the items for the
+    /// next path.
+    fn flat_place<'a>(
+        &self,
+        items: &'a Items,
+        parsed: &mut BTreeMap<&'a str, Option<Item>>,
+        path: &str,
+    ) -> Option<(String, Position)> {
         let segments = Vec::from_iter(spring::segments(path));
         let levels = Vec::from_iter(segments.iter().map(|level| level.text));
         let profile = self.profile.as_deref().unwrap_or_default();
+        if levels.len() < 2 {
+            return None;
+        }
 
         // The nearest map in any item: the number of the levels below it, and the flat place that it offers.
         let mut nearest = (levels.len(), None);
@@ -303,7 +312,8 @@ impl Lookup {
             if !may_hold(name, path) {
                 continue;
             }
-            let Ok(item) = item::parse(name, bytes, Reading::Written) else { continue };
+            let item = parsed.entry(name).or_insert_with(|| item::parse(name, bytes, Reading::Written).ok());
+            let Some(item) = item else { continue };
             let whole_path = Rest { levels: &levels, is_exact: true };
             let Some(rest) = item.names().into_iter().try_fold(whole_path, Rest::below) else { continue };
 
@@ -346,6 +356,7 @@ impl Lookup {
         let mut kept = stored.clone();
         kept.retain(|item, _| !is_replaced(item));
         let mut unchecked = kept.clone();
+        let mut parsed = BTreeMap::new();
         for ((name, value), mut matches) in named.iter().zip(self.search(stored, &names)?) {
             matches.retain(|found| found.item == *name || !is_replaced(&found.item));
             let target = self.target(stored, name, matches)?;
@@ -357,7 +368,7 @@ impl Lookup {
             match target {
                 Target::Item(item) => resolved.add_change(item, value)?,
                 Target::Missing if value.is_none() => {}
-                Target::Missing => match self.flat_place(&kept, name) {
+                Target::Missing => match self.flat_place(&kept, &mut parsed, name) {
                     Some((item, position)) => {
                         let stored = stored[&item].clone();
                         let (path, value) = (name.clone(), value.clone());
