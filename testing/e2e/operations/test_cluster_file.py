@@ -382,5 +382,7 @@ def test_a_service_fills_only_its_own_quota_and_only_a_scraper_with_a_login_sees
 
     shop.run("delete", "--prefix", "apps/shop/big")
     shop.run("put", "apps/shop/small", "v")
+    quota = b'folkmoot_prefix_quota_used{prefix="service/billing"'
+    assert quota in member.request("/metrics", token=f"Bearer {token}")
     site.run("service", "delete", "billing")
-    assert b"billing" not in member.request("/metrics", token=f"Bearer {token}")
+    assert quota not in member.request("/metrics", token=f"Bearer {token}")
