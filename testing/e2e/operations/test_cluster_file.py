@@ -307,6 +307,12 @@ def test_an_outdated_copy_brings_no_secret_back(site):
         for env in colleague, None:
             assert "outdated copy" in site.run("cluster", *command.split(), "--cluster-file", old, env=env, fails=True)
 
+    assert "outdated copy" in site.run("cluster", "export", "ca", "--cluster-file", old, fails=True)
+    # If two copies have diverged, neither is current.
+    other = {"FOLKMOOT_CONTEXTS_FILE": str(site.folder / "other/contexts.json")}
+    site.run("cluster", "login", "--cluster-file", old, env=other)
+    site.run("member", "list", env=other)
+
     shutil.copy(old, member.file)
     until(lambda: "outdated copy" in member.latest_log())
     member.stop()
@@ -384,5 +390,5 @@ def test_a_service_fills_only_its_own_quota_and_only_a_scraper_with_a_login_sees
     shop.run("put", "apps/shop/small", "v")
     quota = b'folkmoot_prefix_quota_used{prefix="service/billing"'
     assert quota in member.request("/metrics", token=f"Bearer {token}")
-    site.run("service", "delete", "billing")
+    site.run("service", "delete", "billing", "--yes")
     assert quota not in member.request("/metrics", token=f"Bearer {token}")

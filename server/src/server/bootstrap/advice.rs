@@ -82,7 +82,8 @@ fn awaited_decision(backups: &Listing) -> &'static str {
              the logged command on one member; to start empty instead, add the logged flag"
         }
         _ => {
-            "a restore of its backups: if a member still has data, start it; otherwise run the logged command on one \
+            "a restore of its backups: if a member still has data, start it; if one fails the TLS handshake, it's \
+             running, so check this member's certificates or cluster file; otherwise run the logged command on one \
              member, or start all with --restore-if-empty; to start empty instead, add the logged flag"
         }
     }

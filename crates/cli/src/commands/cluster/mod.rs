@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use clap::{Args, Subcommand, ValueEnum};
 use folkmoot_client::{Client, ErrorKind};
 use folkmoot_diagnosis::CLUSTER_FILE;
-use folkmoot_proto::etcdserverpb::MemberListRequest;
+use folkmoot_proto::etcdserverpb::{Member, MemberListRequest};
 use folkmoot_text::shell_word;
 use futures_util::future::join_all;
 use serde_json::json;
@@ -212,14 +212,17 @@ impl Invocation<'_> {
 
     fn edit(&self) -> Result<Editor> {
         let editor = Editor::open(&self.path).map_err(Failure::new)?;
-        if let Err(reason) = saved_login::check_follows(editor.file()) {
-            return Err(Failure::new(format!(
-                "{reason}; use the current one; if no member has used that, run `folkmoot cluster login` with this one; \
-                 path={}",
-                self.path.display()
-            )));
-        }
+        saved_login::check_follows(editor.file()).map_err(|reason| self.outdated(reason))?;
         Ok(editor)
+    }
+
+    /// Returns the error for a file that lacks secrets which this workstation has seen.
+    fn outdated(&self, reason: &str) -> Failure {
+        Failure::new(format!(
+            "{reason}; use the current one; if no member has used that, run `folkmoot cluster login` with this one; \
+             path={}",
+            self.path.display()
+        ))
     }
 
     /// Like [`Self::check_is_current`], but also logs in with the context's password, which a new one replaces only when
@@ -259,13 +262,16 @@ impl Invocation<'_> {
             ));
         }
 
-        let endpoints = members.iter().filter_map(|member| member.client_urls.first());
-        let asked = join_all(endpoints.map(|endpoint| secrets_of_member(connection, endpoint))).await;
-        for reported in asked.into_iter().flatten().filter(|reported| !reported.is_empty()) {
+        let ask =
+            async |member: &Member| secrets_of_member(connection, member.client_urls.first()?).await.ok();
+        for (member, reported) in members.iter().zip(join_all(members.iter().map(ask)).await) {
+            let Some(reported) = reported.filter(|reported| !reported.is_empty()) else { continue };
             let checksum = reported.rsplit(' ').next().unwrap_or_default();
             file.listing().check_follows(checksum).map_err(|reason| {
                 Failure::new(format!(
-                    "{reason}; copy the current one from a member; path={}",
+                    "{reason}; copy the file of {:?}; if that one is refused too, two copies were rotated: see \
+                     \"Diverged copies\" in docs/reference/cluster-file.md; path={}",
+                    member.name,
                     self.path.display()
                 ))
             })?;
@@ -325,14 +331,28 @@ impl Invocation<'_> {
 
     async fn log_in(&self) -> Result<()> {
         let file = self.read()?;
-        self.connect_if_current(&file).await?;
+        let client = self.connect(&file).await?;
+        // If two copies have diverged, neither is current, and someone must be able to log in.
+        if let Err(failure) = self.check_is_current(&file, &self.connection(&file)?, &client).await {
+            note(&format!("Warning: {}", failure.message()));
+        }
         let name = saved_login::save(&file, self.globals.context_name(), || Ok(()))?;
         let text = format!("Context {name} is current, and logs in as {ROOT}");
         self.printer.print(|| plain::lines([text]), || json!({ "context": name }))
     }
 
     fn export(&self, what: Exported) -> Result<()> {
-        let Secrets { ca, backup_keys, .. } = self.read()?.secrets;
+        let file = self.read()?;
+        match (saved_login::check_follows(&file), what) {
+            (Ok(()), _) => {}
+            // A copy that has diverged may have the only key of some backups.
+            (Err(reason), Exported::BackupKey) => {
+                note(&format!("Warning: {reason}. Newer backups may need another key."))
+            }
+            (Err(reason), Exported::Ca | Exported::CaVariable) => return Err(self.outdated(reason)),
+        }
+
+        let Secrets { ca, backup_keys, .. } = file.secrets;
         let text = match what {
             Exported::Ca => ca.bundle().trim_end().to_owned(),
             Exported::CaVariable => {

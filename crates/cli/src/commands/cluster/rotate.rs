@@ -20,6 +20,8 @@ pub struct RotateArgs {
     #[command(subcommand)]
     secret: Rotated,
     /// Don't ask the cluster whether this copy of the file is current, as when it's down or root's password is lost
+    ///
+    /// `ca --finish` always asks, because it could cut a member off.
     #[arg(long, global = true)]
     force: bool,
 }
@@ -112,8 +114,8 @@ impl RotateArgs {
 
 /// Fails unless each member runs with the file's CAs. One with only the old CA would be cut off from the others.
 async fn check_all_use_ca(invocation: &Invocation<'_>, file: &ClusterFile) -> Result<()> {
-    // This explains a wrong password.
-    invocation.connect(file).await?;
+    // A member with other CAs may also be ahead of the file.
+    invocation.connect_if_current(file).await?;
     let connection = invocation.connection(file)?;
     let expected = ca_fingerprint(&file.secrets.ca);
 
