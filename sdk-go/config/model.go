@@ -72,7 +72,7 @@ func convert[T any](defaults T, tree, alternative map[string]any) (*T, []string,
 	c.fill(reflect.ValueOf(&defaults).Elem(), node{value: tree, alternative: alternative})
 	if len(c.faults) > 0 {
 		cause := errors.New(strings.Join(c.faults, "; "))
-		return nil, nil, &applicationError{"configuration does not fit its type", c.faultPaths, cause}
+		return nil, nil, &applicationError{"invalid configuration", c.faultPaths, cause}
 	}
 	return &defaults, c.unused, nil
 }

@@ -79,6 +79,8 @@ func (r Registry) Balancer(ctx context.Context, service string, policy Policy) (
 		return nil, err
 	}
 
+	callees.note(r.store, serviceName{r.layout.namespace, service})
+
 	random := rand.New(rand.NewPCG(rand.Uint64(), rand.Uint64()))
 	b := &Balancer{
 		store:        r.store,

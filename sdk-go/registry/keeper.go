@@ -61,6 +61,8 @@ func (r Registry) newKeeper(registration *Registration, chosen *settings) *keepe
 
 func (k *keeper) name() string { return k.instance.Service + "/" + k.id }
 
+func (k *keeper) service() serviceName { return serviceName{k.instance.Namespace, k.instance.Service} }
+
 // start runs the keeper. The channel receives the result of Register.
 func (k *keeper) start() <-chan error {
 	life, stop := context.WithCancelCause(k.store.Context())
@@ -70,6 +72,7 @@ func (k *keeper) start() <-chan error {
 	isRunning := k.store.Go(func(clientLife context.Context) {
 		removeHook := k.store.OnClose(func(ctx context.Context) { _ = k.Deregister(ctx) })
 		defer removeHook()
+		endCount := callees.register(k.service())
 
 		err := k.begin(life)
 		begun <- err
@@ -78,6 +81,7 @@ func (k *keeper) start() <-chan error {
 			k.run(life)
 		}
 		stop(nil)
+		endCount()
 
 		k.endError = k.deregister(clientLife, context.Cause(life))
 		if k.endError != nil && err == nil {
@@ -172,6 +176,7 @@ func (k *keeper) register(ctx context.Context, onConflict OnConflict) error {
 	}
 
 	k.applyWanted()
+	k.applyCalls()
 	if k.tenure.wasWritten {
 		// The watch has ended, and the last write may have been applied without a response.
 		if err := k.writer.read(ctx); err != nil {

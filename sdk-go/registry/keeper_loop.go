@@ -13,6 +13,8 @@ const (
 	// reasonInterval is the shortest time between two writes that change only the reason.
 	reasonInterval    = time.Minute
 	noteRetryInterval = 5 * time.Second
+	// callsInterval is the shortest time between two writes for new callees, so that a gateway's start causes only a few.
+	callsInterval = time.Second
 )
 
 // upkeep is the state of the loop that keeps a record up to date.
@@ -21,6 +23,9 @@ type upkeep struct {
 	reasonDue    time.Time
 	processesDue time.Time
 	leasesDue    time.Time
+	// callsDue is the earliest time for a write of new callees. callsChanged is nil while there may be some.
+	callsDue     time.Time
+	callsChanged <-chan struct{}
 	// leaseCheck is nil unless a check is running.
 	leaseCheck <-chan leaseStates
 
@@ -77,6 +82,13 @@ func (k *keeper) awaitChange(ctx context.Context, view *store.View) error {
 			k.applyWanted()
 			k.reasonDue = time.Now().Add(reasonInterval)
 			return nil
+		case <-k.callsChanged:
+			k.callsChanged = nil
+		case <-timerIf(k.callsChanged == nil, k.callsDue):
+			if k.applyCalls() {
+				k.callsDue = time.Now().Add(callsInterval)
+				return nil
+			}
 		case <-timerIf(w.hasSiblings(), k.processesDue):
 			k.processesDue = time.Now().Add(processCheckInterval)
 			if w.findExited(w.monitored()) {
@@ -112,6 +124,16 @@ func (k *keeper) applyWanted() {
 	state, _ := k.state()
 	k.writer.own.report = state.wanted
 	k.writer.sinceMs = state.sinceMs
+}
+
+// applyCalls adds the process's new callees to the worker's state, and reports whether there are any.
+func (k *keeper) applyCalls() bool {
+	names, changed := callees.of(k.store, k.service())
+	k.callsChanged = changed
+
+	countBefore := len(k.writer.calls)
+	k.writer.calls = union(k.writer.calls, names)
+	return len(k.writer.calls) > countBefore
 }
 
 // afterWrite handles the result of a write to the record.

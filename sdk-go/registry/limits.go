@@ -21,6 +21,8 @@ const (
 	labelsMax  = 256
 	checksMax  = 32
 	workersMax = 256
+	// The number of services that a record lists as called.
+	callsMax = 256
 	// The number of objects and lists in a record, and of their elements.
 	containersMax = 64
 	elementsMax   = 1024

@@ -13,6 +13,8 @@ type workerState struct {
 	// own is the entry that the record should have for this worker, and sinceMs the start of its health.
 	own     worker
 	sinceMs int64
+	// calls has the services that this worker calls, sorted.
+	calls []string
 	// last is the last intact record. Until the worker has joined, it has the instance that the application described.
 	last      sharedRecord
 	hasJoined bool
@@ -52,6 +54,7 @@ func (s *workerState) plan(kv *mvccpb.KeyValue, nowMs int64) (action, sharedReco
 		record.instance = s.last.instance
 		record.name = s.last.name
 		record.declared = s.last.declared
+		record.calls = nil
 		if len(record.workers) > 0 {
 			record.instance.setReport(earlier.Health.because(earlier.Reason), earlier.SinceMs)
 			record.instance.Incarnation = earlier.Incarnation
@@ -132,6 +135,7 @@ func (s *workerState) withOwnEntry(record sharedRecord, nowMs int64) sharedRecor
 		sinceMs = s.sinceMs
 	}
 	record.updateHealth(sinceMs)
+	record.addCalls(s.calls)
 	return record
 }
 

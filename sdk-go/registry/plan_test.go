@@ -24,12 +24,13 @@ func TestR19_AWorkerWritesTheSameRecordAsInRust(t *testing.T) {
 		Dead      []clientv3.LeaseID
 		Expiring  clientv3.LeaseID
 		Lease     int64
+		Calls     []string
 	}
 	actions := map[string]action{"keep": planKeep, "update": planUpdate, "create": planCreate, "conflict": planConflict}
 
 	for index, v := range vectors.Load[vector](t, "../testdata/workers.json") {
 		t.Run(strconv.Itoa(index), func(t *testing.T) {
-			state := workerState{sinceMs: v.SinceMs, hasJoined: v.HasJoined, expiring: v.Expiring}
+			state := workerState{sinceMs: v.SinceMs, hasJoined: v.HasJoined, expiring: v.Expiring, calls: v.Calls}
 			state.layout, _ = layoutOf("n")
 			state.own, _ = parseWorker(v.Worker)
 			state.last, _ = state.layout.readShared(keyValue(v.Last, 1))

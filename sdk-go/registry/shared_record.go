@@ -23,6 +23,8 @@ type sharedRecord struct {
 	operator Health
 	// workers is shared between copies of the record, so it is replaced and never changed in place.
 	workers []worker
+	// calls has the services that the workers have called, sorted (R-28). It too is never changed in place.
+	calls []string
 }
 
 // newSharedRecord returns a record without workers, for the instance that an application has declared.
@@ -47,6 +49,12 @@ func (l layout) readShared(kv *mvccpb.KeyValue) (record sharedRecord, ok bool) {
 	if status := Health(as[string](fields["operator"])); status.isKnown() && status != Up {
 		record.operator = status
 	}
+	for _, entry := range as[[]any](fields["calls"]) {
+		if name, isText := entry.(string); isText {
+			record.calls = append(record.calls, name)
+		}
+	}
+	record.calls = union(record.calls, nil)
 	for _, entry := range entries {
 		parsed, ok := parseWorker(as[string](entry))
 		if !ok {
@@ -66,6 +74,7 @@ func (r sharedRecord) encode() string {
 		Declared string   `json:"declared,omitempty"`
 		Operator Health   `json:"operator,omitempty"`
 		Workers  []string `json:"workers,omitempty"`
+		Calls    []string `json:"calls,omitempty"`
 	}
 	type endpoint struct {
 		Op       int
@@ -74,10 +83,28 @@ func (r sharedRecord) encode() string {
 	}
 
 	fields := metadata{V: recordVersion, Instance: r.instance, Name: r.name, Declared: r.declared, Operator: r.operator}
+	fields.Calls = r.calls
 	for _, w := range r.workers {
 		fields.Workers = append(fields.Workers, w.String())
 	}
 	return jsonText(endpoint{Addr: r.instance.Addr(), Metadata: fields})
+}
+
+// addCalls adds the services that a worker calls, as far as there's room. They never keep a record from being written.
+//
+// The list only grows while it fits, so workers with different callees don't undo each other's writes.
+func (r *sharedRecord) addCalls(calls []string) {
+	if len(r.calls) > 0 && checkShared(*r) != nil {
+		r.calls = nil
+	}
+
+	added := slices.DeleteFunc(slices.Clone(calls), func(name string) bool { return slices.Contains(r.calls, name) })
+	added = added[:max(0, min(len(added), callsMax-len(r.calls)))]
+	wider := *r
+	wider.calls = union(r.calls, added)
+	if len(added) > 0 && checkShared(wider) == nil {
+		*r = wider
+	}
 }
 
 // report returns the health that follows from the operator's status and the workers' reports.

@@ -57,7 +57,11 @@ func (r Registry) Subscribe(ctx context.Context, service string) (*Subscription,
 	if err := r.checkService(service); err != nil {
 		return nil, err
 	}
-	return r.subscribe(ctx, service)
+	subscription, err := r.subscribe(ctx, service)
+	if err == nil {
+		callees.note(r.store, serviceName{r.layout.namespace, service})
+	}
+	return subscription, err
 }
 
 // SubscribeAll is like [Registry.Subscribe], for all services of the namespace.

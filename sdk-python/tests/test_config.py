@@ -298,7 +298,7 @@ async def test_the_log_entry_of_a_rejection_names_revision_and_reason(
 
         await eventually("the log entry", is_logged)
     told = next(record.getMessage() for record in caplog.records if where in record.getMessage())
-    assert "does not fit its type" in told
+    assert "invalid configuration" in told
     assert "timeout_ms" in told
     assert "validator" not in told
 

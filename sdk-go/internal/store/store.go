@@ -126,6 +126,9 @@ func (s *Store) Logger() *slog.Logger { return s.options.Logger }
 // Namespace returns the prefix of all keys: that of the environment, and then the client's own.
 func (s *Store) Namespace() string { return s.namespace }
 
+// IsSameClient reports whether two stores share their connections.
+func (s *Store) IsSameClient(other *Store) bool { return s.connections == other.connections }
+
 // User returns the user of the credentials, or "". For an API token, that is not the name under which it logs in.
 func (s *Store) User() string {
 	if s.options.Etcd != nil {

@@ -6,6 +6,7 @@ use super::catalog::{self, CATALOG_PREFIX, RecipeKind};
 pub use super::catalog::{ElectionRecord, stalled_since_ms};
 #[cfg(feature = "config")]
 pub use super::config::releases::decode::{ConfigKey, ReportedRejection};
+pub use super::declarations::layout::declared_by;
 pub use super::job::decode::JobKey;
 use super::keys;
 pub use super::message_queue::decode::DeadLetter;

@@ -62,6 +62,13 @@ fn escape(text: &str) -> String {
     escaped
 }
 
+/// Returns the job or election that a key of the index declares, and whether that is for this service.
+pub fn declared_by<'a>(key: &'a [u8], namespace: &str, service: &str) -> Option<(&'a str, bool)> {
+    let (name, file) = str::from_utf8(key).ok()?.strip_prefix(CATALOG_PREFIX)?.rsplit_once('/')?;
+    let owner = file.strip_prefix(".declared.")?;
+    Some((name, owner.starts_with(&format!("{}.{}.", escape(namespace), escape(service)))))
+}
+
 impl Owner {
     fn stem(&self, name: &Name) -> String {
         format!("{}.{}.{}", name.stem(), escape(&self.namespace), escape(&self.service))

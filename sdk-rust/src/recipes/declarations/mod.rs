@@ -5,7 +5,7 @@
 //!
 //! The declared jobs and elections also pass on at once if a neighbour sees their process die (S-19).
 
-mod layout;
+pub(super) mod layout;
 mod neighbours;
 mod task;
 

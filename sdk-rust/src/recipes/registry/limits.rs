@@ -17,6 +17,8 @@ const NAME_BYTES_MAX: usize = 255;
 const LABELS_MAX: usize = 256;
 const CHECKS_MAX: usize = 32;
 pub(super) const WORKERS_MAX: usize = 256;
+/// Number of services that a record lists as called.
+pub(super) const CALLS_MAX: usize = 256;
 /// Number of objects and lists in a record, and of their elements. The labels and checks need 38, and about 920.
 const CONTAINERS_MAX: usize = 64;
 const ELEMENTS_MAX: usize = 1024;

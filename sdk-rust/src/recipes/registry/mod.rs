@@ -25,6 +25,7 @@ mod balance;
 mod cache;
 mod cache_writer;
 mod cached_view;
+mod callees;
 mod drain_note;
 mod earlier_leases;
 mod endings;
@@ -276,6 +277,39 @@ impl Registry {
         Err(Error::new(ErrorKind::Conflict, format!("record changed during every attempt key={key:?}")))
     }
 
+    /// Sets the weight of an instance, whichever process registered it. It lasts until the instance restarts.
+    ///
+    /// # Errors
+    /// As for [`Self::set_health`]. It's a failed precondition if an agent or a link maintains the record.
+    #[doc(hidden)]
+    pub async fn set_weight(&self, service: &str, id: &str, weight: u32) -> Result<()> {
+        let key = format!("{}{}", self.writable_prefix(service)?, segment("id", id)?);
+        let refusal = |kind, text: &str| Error::new(kind, format!("{text} service={service:?} id={id:?}"));
+        for _ in 0..WRITE_ATTEMPTS_MAX {
+            let response = self.client.get(Get::new(&key)).await?;
+            let kv = response.first().ok_or_else(|| refusal(ErrorKind::NotFound, "instance not found"))?;
+            if group::reported_health(&kv.value).is_some() {
+                let text = "an agent or a link registers this instance, change the weight in its definition";
+                return Err(refusal(ErrorKind::FailedPrecondition, text));
+            }
+
+            let edited =
+                Instance::edit(&kv.value, |fields| drop(fields.insert("weight".into(), weight.into())));
+            let value = edited.filter(|_| self.layout.read(kv).is_some()).ok_or_else(|| {
+                refusal(
+                    ErrorKind::FailedPrecondition,
+                    "the record has no room for a weight, register it again",
+                )
+            })?;
+            let same = Compare::mod_revision(&key, Is::Equal, kv.mod_revision);
+            let txn = Txn::new().when(same).and_then(Put::new(&key, value).keep_lease());
+            if self.client.commit_idempotent(txn).await?.succeeded {
+                return Ok(());
+            }
+        }
+        Err(refusal(ErrorKind::Conflict, "record changed during every attempt"))
+    }
+
     /// Returns a stored value with an operator's status, or `None` if it has that already.
     fn with_status(&self, kv: &KeyValue, health: Health) -> Result<Option<Vec<u8>>> {
         if let Some(stored) = Record::read(kv).filter(|_| kv.lease != 0) {
@@ -344,6 +378,7 @@ impl Registry {
         filter: impl Fn(&Instance) -> bool + Send + Sync + 'static,
     ) -> Result<Subscription> {
         let view = CachedView::open(&self.client, &self.layout, Some(service), &self.cache).await?;
+        callees::note(&self.client, self.layout.namespace(), service)?;
         let registry = self.clone();
         let filter = move |instance: &Instance| registry.accepts(instance) && filter(instance);
         Ok(Subscription::new(view, self.layout.clone(), filter))

@@ -14,6 +14,8 @@ pub(super) struct WorkerState {
     pub worker: Worker,
     /// Start of the worker's health, in milliseconds since 1970.
     pub since_ms: i64,
+    /// The services that this worker calls.
+    pub calls: BTreeSet<String>,
     /// The last intact record. Until the worker has joined, it has the instance that the application has described.
     pub last: Record,
     pub has_joined: bool,
@@ -51,6 +53,7 @@ impl WorkerState {
             let earlier = std::mem::replace(&mut record.instance, self.last.instance.clone());
             record.name.clone_from(&self.last.name);
             record.declared.clone_from(&self.last.declared);
+            record.calls.clear();
             if !record.workers.is_empty() {
                 record.instance.set_report(earlier.report(), earlier.since_ms);
                 record.instance.incarnation = earlier.incarnation;
@@ -128,6 +131,7 @@ impl WorkerState {
         // An outage can delay the write of a new health, which has still begun when the worker reported it.
         let is_alone = record.workers.len() == 1 && self.last.workers.len() <= 1 && record.operator.is_none();
         record.update_health(if is_alone { self.since_ms } else { now_ms });
+        record.add_calls(&self.calls);
         record
     }
 }
@@ -162,6 +166,10 @@ mod tests {
         }
     }
 
+    fn calls(generator: &mut Generator) -> BTreeSet<String> {
+        ["a", "b", "west/a"].into_iter().filter(|_| generator.below(4) == 0).map(str::to_owned).collect()
+    }
+
     fn record(generator: &mut Generator, address: &str) -> Record {
         let mut instance = Instance::new("s", address).id("i").version(pick(generator, &["1", "2"]));
         instance.namespace = "n".into();
@@ -169,7 +177,7 @@ mod tests {
 
         let numbers = pick(generator, &[10..=10, 10..=11, 10..=12, 11..=11, 11..=12].each_ref()).clone();
         let workers = numbers.map(|number| worker(generator, number)).collect();
-        let mut record = Record { workers, ..Record::new(instance, "i".into()) };
+        let mut record = Record { workers, calls: calls(generator), ..Record::new(instance, "i".into()) };
         let status = pick(generator, &[Health::Up, Health::Up, Health::Draining, Health::Degraded]);
         record.set_by_operator(status, 1000);
         record
@@ -198,6 +206,7 @@ mod tests {
         let state = WorkerState {
             worker: unchanged.cloned().unwrap_or_else(|| worker(generator, 10)),
             since_ms: 5000,
+            calls: calls(generator),
             last: record(generator, "h:1"),
             has_joined: generator.below(4) > 0,
             dead: (11..=12).filter(|_| generator.below(4) == 0).collect(),
@@ -230,6 +239,38 @@ mod tests {
     }
 
     #[test]
+    fn r_28_workers_agree_on_their_callees_even_if_not_all_fit() {
+        let mut generator = Generator::new();
+        for _ in 0..30 {
+            let mut stored = record(&mut generator, "h:1");
+            stored.instance.zone = "z".repeat(pick(&mut generator, &[0, 62_000, 64_000]));
+            let states = Vec::from_iter(stored.workers.iter().map(|worker| {
+                WorkerState {
+                    worker: worker.clone(),
+                    since_ms: 5000,
+                    calls: (0..pick(&mut generator, &[1, 100, 300]))
+                        .map(|n| format!("{}-service-{n}", worker.id))
+                        .collect(),
+                    last: stored.clone(),
+                    has_joined: true,
+                    dead: BTreeSet::new(),
+                    expiring: None,
+                }
+            }));
+            let mut kv = key_value(stored.encode(), stored.workers[0].lease);
+
+            for state in &states {
+                if let Plan::Update(record) = state.plan(Some(&kv), NOW_MS) {
+                    kv = key_value(record.encode(), state.worker.lease);
+                }
+            }
+
+            assert!(states.iter().all(|state| matches!(state.plan(Some(&kv), NOW_MS), Plan::Keep(_))));
+            assert!(Record::read(&kv).unwrap().calls.len() <= 256);
+        }
+    }
+
+    #[test]
     fn the_vectors_of_workers_are_current() {
         let text = |record: &Record| String::from_utf8(record.encode()).unwrap();
         let mut generator = Generator::new();
@@ -244,6 +285,7 @@ mod tests {
             json!({
                 "worker": state.worker.to_string(),
                 "since_ms": state.since_ms,
+                "calls": state.calls,
                 "last": text(&state.last),
                 "has_joined": state.has_joined,
                 "dead": state.dead,

@@ -1,5 +1,7 @@
 //! The record that the workers of an instance share, and the rule for its health. Performs no I/O.
 
+use std::collections::BTreeSet;
+
 use serde::Deserialize as _;
 use serde_json::json;
 use sha2::{Digest as _, Sha256};
@@ -26,6 +28,8 @@ pub struct Record {
     /// The status that an operator has set. Never [`Health::Up`].
     pub operator: Option<Health>,
     pub workers: Vec<Worker>,
+    /// The services that the workers have called, as `SERVICE` or `NAMESPACE/SERVICE`.
+    pub calls: BTreeSet<String>,
 }
 
 impl Record {
@@ -34,7 +38,7 @@ impl Record {
         let Instance { version, zone, weight, ports, attrs, tags, ttl, .. } = &instance;
         let digest = Sha256::digest(json!([version, zone, weight, ports, attrs, tags, ttl]).to_string());
         let declared = format!("{:08x}", u32::from_be_bytes([digest[0], digest[1], digest[2], digest[3]]));
-        Self { instance, name, declared, operator: None, workers: Vec::new() }
+        Self { instance, name, declared, operator: None, workers: Vec::new(), calls: BTreeSet::new() }
     }
 
     /// Decodes a key below `services/`. Returns `None` unless it has an intact list of workers, which the records of
@@ -53,7 +57,9 @@ impl Record {
         let name = fields["name"].as_str().unwrap_or_default().to_owned();
         let declared = fields["declared"].as_str().unwrap_or_default().to_owned();
         let operator = Health::deserialize(&fields["operator"]).ok().filter(|health| *health != Health::Up);
-        Some(Self { instance, name, declared, operator, workers })
+        let calls = fields["calls"].as_array().into_iter().flatten();
+        let calls = calls.filter_map(|name| Some(name.as_str()?.to_owned())).collect();
+        Some(Self { instance, name, declared, operator, workers, calls })
     }
 
     /// Returns the value of the instance's key.
@@ -65,7 +71,27 @@ impl Record {
         if let Some(health) = self.operator {
             fields["operator"] = json!(health);
         }
+        if !self.calls.is_empty() {
+            fields["calls"] = json!(self.calls);
+        }
         self.instance.encode_with(&fields)
+    }
+
+    /// Adds the services that a worker calls, as far as there's room. They never keep a record from being written.
+    ///
+    /// The list only grows while it fits, so workers with different callees don't undo each other's writes.
+    pub(super) fn add_calls(&mut self, calls: &BTreeSet<String>) {
+        let fits = |record: &Self| limits::check_shared(record.workers.len(), &record.encode()).is_ok();
+        if !self.calls.is_empty() && !fits(self) {
+            self.calls.clear();
+        }
+
+        let room = limits::CALLS_MAX.saturating_sub(self.calls.len());
+        let new: Vec<_> = calls.difference(&self.calls).take(room).cloned().collect();
+        self.calls.extend(new.iter().cloned());
+        if !new.is_empty() && !fits(self) {
+            self.calls.retain(|name| !new.contains(name));
+        }
     }
 
     /// Returns the health that follows from the operator's status and the workers' reports.

@@ -9,6 +9,7 @@ use futures_util::Stream;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::Registry;
+use super::callees::Caller;
 use super::earlier_leases::EarlierLeases;
 use super::health::{DesiredHealth, report, result_of, run_checks, spawn_check};
 use super::instance::{Health, Instance, unique};
@@ -177,6 +178,7 @@ impl RegisterBuilder {
             return Registration::passive(&registry.client, id, initial);
         }
 
+        let caller = Caller::new(&registry.client, &instance.namespace, &instance.service)?;
         let state = WorkerState {
             worker: Worker {
                 id: format!("{:016x}", crate::unique::short_number()),
@@ -185,6 +187,7 @@ impl RegisterBuilder {
                 ..Worker::default()
             },
             since_ms: initial.since_ms,
+            calls: BTreeSet::new(),
             last: Record::new(instance, name),
             has_joined: false,
             dead: BTreeSet::new(),
@@ -205,6 +208,7 @@ impl RegisterBuilder {
             ttl,
             on_conflict: options.on_conflict,
             wanted,
+            caller,
             written,
             noted: None,
             events,

@@ -8,6 +8,7 @@ use futures_util::{FutureExt as _, StreamExt as _};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep_until};
 
+use super::callees::Caller;
 use super::drain_note::{self, DrainNote};
 use super::earlier_leases::{EarlierLeases, Renewal};
 use super::health::DesiredHealth;
@@ -26,6 +27,8 @@ use crate::watch::Watcher;
 
 /// Interval at which a worker checks its siblings' processes. The lease of a dead one lasts another second (S-13).
 const PROCESS_CHECK_INTERVAL: Duration = Duration::from_millis(200);
+/// Shortest time between two writes for new callees, so that a gateway's start causes only a few.
+const CALLS_INTERVAL: Duration = Duration::from_secs(1);
 /// Checks of the siblings' leases per TTL. Two of them fall into the last third of a lease.
 const LEASE_CHECKS_PER_TTL: u32 = 6;
 
@@ -37,6 +40,7 @@ pub(super) struct RegistrationTask {
     pub on_conflict: OnConflict,
     /// The health that this worker reports.
     pub wanted: watch::Receiver<DesiredHealth>,
+    pub caller: Caller,
     /// The health that the stored record is known to have for this worker.
     pub written: watch::Sender<Option<Health>>,
     /// The drain that the note is known to have, and the time of its next renewal.
@@ -108,6 +112,7 @@ impl RegistrationTask {
         let session = self.sessions.last().expect("was just checked").clone();
         let on_conflict = if attempt == Attempt::First { self.on_conflict } else { OnConflict::Fail };
         self.apply_wanted();
+        self.apply_calls();
         self.writer.join(session.lease(), on_conflict).await?;
         self.noted = self.writer.state.last.drain().map(|health| (health, Instant::now()));
 
@@ -200,6 +205,14 @@ impl RegistrationTask {
         state.since_ms = wanted.since_ms;
     }
 
+    /// Adds the process's new callees to the worker's state. Returns whether there are any.
+    fn apply_calls(&mut self) -> bool {
+        let calls = &mut self.writer.state.calls;
+        let count_before = calls.len();
+        calls.extend(self.caller.callees(&self.client));
+        calls.len() > count_before
+    }
+
     /// Keeps the stored record up to date, for as long as `session` lasts.
     async fn keep(&mut self, session: &Session, stop: &mut mpsc::Receiver<Stop>) -> End {
         let mut watcher = self.watch().ok();
@@ -209,6 +222,8 @@ impl RegistrationTask {
         let mut update_due = Some(Instant::now());
         // The earliest time for a write that changes only the reason.
         let mut reason_due = Instant::now();
+        let mut calls_due = Instant::now();
+        let mut may_have_new_calls = false;
         let mut processes_due = Instant::now();
         let mut leases_due = Instant::now();
         let mut lease_check = self.writer.check_leases().fuse();
@@ -236,6 +251,17 @@ impl RegistrationTask {
                 () = sleep_until(reason_due), if has_new_reason => {
                     self.apply_wanted();
                     reason_due = Instant::now() + REASON_INTERVAL;
+                }
+                () = self.caller.changed(), if !may_have_new_calls => {
+                    may_have_new_calls = true;
+                    continue;
+                }
+                () = sleep_until(calls_due), if may_have_new_calls => {
+                    may_have_new_calls = false;
+                    if !self.apply_calls() {
+                        continue;
+                    }
+                    calls_due = Instant::now() + CALLS_INTERVAL;
                 }
                 () = sleep_until(processes_due), if has_siblings => {
                     processes_due = Instant::now() + PROCESS_CHECK_INTERVAL;

@@ -16,4 +16,4 @@ steps:
   - {actor: a, op: config.open, args: {namespace: c, extends: [base]}, save: reader}
   - {ctl: wait_until, args: {prefix: config/c/readers/, count: 1}}
   - {actor: a, op: config.publish, args: {namespace: c, items: {limits/min: canary}}, save: bad}
-  - {actor: a, op: config.wait, args: {namespace: c, revision: $bad.revision, min_readers: 1}, expect: {error: {code: REJECTED, text: {$has: "does not fit its type; the details may contain a secret"}}}}
+  - {actor: a, op: config.wait, args: {namespace: c, revision: $bad.revision, min_readers: 1}, expect: {error: {code: REJECTED, text: {$has: "invalid configuration; the details may contain a secret"}}}}

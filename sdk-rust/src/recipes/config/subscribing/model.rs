@@ -20,7 +20,7 @@ const READINGS_TIME_MAX: Duration = Duration::from_secs(10);
 /// Most lines of a refusal that an error repeats.
 pub(super) const FAULTS_MAX: usize = 10;
 pub(super) const PATH_MARK: &str = " path=\"";
-pub(super) const MISFIT: &str = "configuration does not fit its type";
+pub(super) const MISFIT: &str = "invalid configuration";
 pub(super) const REJECTED: &str = "configuration rejected by the validator";
 
 /// Why the callback of a language binding rejected a configuration. That callback both builds the typed value and
