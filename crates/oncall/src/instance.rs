@@ -7,27 +7,23 @@ use std::collections::BTreeMap;
 
 use folkmoot_client::kv::GetOptions;
 use folkmoot_client::recipes::config::ReaderState;
-use folkmoot_client::recipes::decode::{ConfigKey, ElectionRecord, Process, recorded_recipe};
+use folkmoot_client::recipes::decode::{ElectionRecord, Process, recorded_recipe};
 use folkmoot_client::recipes::registry::{self, Health, Record};
-use folkmoot_client::{
-    CATALOG_PREFIX, Client, Error, ErrorKind, KeyValue, Keys, LockStatus, Pages, RecipeKind, Result,
-    environments,
-};
+use folkmoot_client::{CATALOG_PREFIX, Client, KeyValue, Keys, LockStatus, RecipeKind, Result, environments};
 use serde::Serialize;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::Instant;
 
 use crate::problem::one_short_line;
-use crate::problems::is_outage;
 use crate::scope::Scope;
+use crate::search::{
+    NAMES_MAX, attempt, exhausted, for_each_key, namespaces_with_readers, push_within, until,
+};
 use crate::subject::{Subject, SubjectKind};
 
 /// Each registration may list hundreds of workers.
 const REGISTRATIONS_MAX: usize = 100;
 /// Most holdings, and most readers.
 const ROWS_MAX: usize = 2000;
-/// Most recorded recipes, and most configurations, that are searched.
-const NAMES_MAX: usize = 10_000;
-const KEY_BYTES_MAX: usize = 1 << 10;
 /// Memory for the reports of one configuration. The list of holders gets half as much.
 const VIEW_BYTES_MAX: usize = 16 << 20;
 
@@ -190,7 +186,7 @@ impl Search<'_> {
             Some(registration) => push_within(found, registration, REGISTRATIONS_MAX),
             None => Ok(()),
         };
-        self.for_each_key("services/", GetOptions::default(), add).await
+        for_each_key(&self.client, self.scope, "services/", GetOptions::default(), add).await
     }
 
     async fn holdings(&self, found: &mut Vec<Holding>) -> Result<()> {
@@ -207,7 +203,7 @@ impl Search<'_> {
             }
             push_within(&mut recorded, Keys::prefix(prefix), NAMES_MAX)
         };
-        let index = self.for_each_key(CATALOG_PREFIX, GetOptions::default(), add).await;
+        let index = for_each_key(&self.client, self.scope, CATALOG_PREFIX, GetOptions::default(), add).await;
 
         // An uncontended lock can lie anywhere. If the store is too large for that search, the index still has the rest.
         let halfway = self.deadline - self.deadline.saturating_duration_since(Instant::now()) / 2;
@@ -249,17 +245,8 @@ impl Search<'_> {
     }
 
     async fn readers(&self, found: &mut Vec<Reader>) -> Result<()> {
-        let mut namespaces = Vec::<String>::new();
-        let add = |kv: &KeyValue| match str::from_utf8(&kv.key).ok().and_then(ConfigKey::parse) {
-            Some((namespace, ConfigKey::Report))
-                if namespaces.last().is_none_or(|last| last != namespace) =>
-            {
-                push_within(&mut namespaces, namespace.to_owned(), NAMES_MAX)
-            }
-            _ => Ok(()),
-        };
-        let keys_only = GetOptions { keys_only: true, ..GetOptions::default() };
-        let mut outcome = self.for_each_key("config/", keys_only, add).await;
+        let mut namespaces = Vec::new();
+        let mut outcome = namespaces_with_readers(&self.client, self.scope, &mut namespaces).await;
 
         // One unreadable namespace doesn't hide the others.
         for namespace in namespaces {
@@ -280,23 +267,6 @@ impl Search<'_> {
                     reason: one_short_line(&report.reason),
                 };
                 push_within(found, reader, ROWS_MAX)?;
-            }
-        }
-        Ok(())
-    }
-
-    /// Visits the readable keys below `prefix`, holding one page at a time.
-    async fn for_each_key(
-        &self,
-        prefix: &str,
-        options: GetOptions,
-        mut visit: impl FnMut(&KeyValue) -> Result<()>,
-    ) -> Result<()> {
-        for keys in self.scope.within(prefix) {
-            let mut pages = Pages::new(&self.client, keys, options);
-            while let Some(page) = pages.next().await? {
-                pages.unpin();
-                page.kvs.iter().filter(|kv| kv.key.len() <= KEY_BYTES_MAX).try_for_each(&mut visit)?;
             }
         }
         Ok(())
@@ -337,35 +307,6 @@ fn registration(kv: &KeyValue, id: &str) -> Option<Registration> {
     })
 }
 
-/// Runs one part of the search, and returns its gap if it has one.
-async fn attempt(
-    part: &str,
-    deadline: Instant,
-    work: impl Future<Output = Result<()>>,
-) -> Result<Option<String>> {
-    match until(deadline, Box::pin(work)).await {
-        Ok(()) => Ok(None),
-        Err(error) if is_outage(&error) => Err(error),
-        Err(error) => Ok(Some(one_short_line(&format!("{part} may be missing: {}", error.message())))),
-    }
-}
-
-async fn until(deadline: Instant, work: impl Future<Output = Result<()>>) -> Result<()> {
-    timeout_at(deadline, work).await.map_err(|_| exhausted("the search timed out".to_owned()))?
-}
-
-fn push_within<T>(list: &mut Vec<T>, item: T, limit: usize) -> Result<()> {
-    if list.len() == limit {
-        return Err(exhausted(format!("there are more than {limit}")));
-    }
-    list.push(item);
-    Ok(())
-}
-
-fn exhausted(message: String) -> Error {
-    Error::new(ErrorKind::ResourceExhausted, message)
-}
-
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
@@ -388,14 +329,5 @@ mod tests {
 
             prop_assert_eq!(pid, (wanted == id || wanted == name).then_some(42));
         }
-    }
-
-    #[tokio::test]
-    async fn a_part_that_hangs_is_a_gap_and_an_outage_is_an_error() {
-        let gap = attempt("Locks", Instant::now(), std::future::pending()).await;
-        assert_eq!(gap.ok().flatten().as_deref(), Some("Locks may be missing: the search timed out"));
-
-        let outage = std::future::ready(Err(Error::new(ErrorKind::Unavailable, "no leader")));
-        assert!(attempt("Locks", Instant::now(), outage).await.is_err());
     }
 }

@@ -4,8 +4,8 @@
 //! line, the console and the metric of the members agree, and each user sees only what that user may read.
 //!
 //! Invariants:
-//! - Reading changes nothing. An operator's command writes a [note](notes), and the Raft leader's scan notes what is
-//!   open.
+//! - Reading changes nothing. An operator's command writes a [note](notes) or retires a [`service`], and the Raft
+//!   leader's scan notes what is open.
 //! - Only the index of recipes, `services/`, `config/` and the keys that the index names are read. The view
 //!   of an [`instance`] also searches the names of all keys for locks. The same goes within each of the
 //!   [`environments`].
@@ -17,9 +17,13 @@ pub mod instance;
 pub mod notes;
 mod problem;
 pub mod problems;
+mod rejection;
 mod scope;
+mod search;
+pub mod service;
 mod subject;
 pub mod timeline;
 
+pub use rejection::describe_rejection;
 pub use scope::Scope;
 pub use subject::{Subject, SubjectKind};

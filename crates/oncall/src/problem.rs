@@ -266,16 +266,20 @@ impl ProblemKind {
                 "Check the host and its network, and start its agent. The services may still be running."
             }
             Self::ServiceLost => "Read the log of the instance that ended last, and start the service again.",
-            Self::ServiceDown => "Fix the cause that the instances report.",
-            Self::ElectionWithoutCandidate => "Read the log of the last leader, and start a candidate.",
+            Self::ServiceDown => {
+                "See why their health checks fail, and roll back if a release came just before."
+            }
+            Self::ElectionWithoutCandidate => "Read the last leader's log, and start a candidate.",
             Self::LeaderStalled => {
                 "Restart the leader, and give it a health check so that it resigns by itself."
             }
             Self::PartitionsUnowned => "Start a member of the group, or read the logs of those that run.",
-            Self::ServiceBelowMinimum => "Start or fix instances, or declare a lower minimum.",
-            Self::ServiceFlapping => "Read the log of an instance around the times of its failures.",
-            Self::ElectionFlapping => "Read the log of a leader around the time of its failure.",
-            Self::JobFailed => "Fix the cause of the failure, and then run the job again.",
+            Self::ServiceBelowMinimum => "Start more instances, or see why those that run are unhealthy.",
+            Self::ServiceFlapping => "Read an instance's log from just before it failed.",
+            Self::ElectionFlapping => "Read a leader's log from just before it failed.",
+            Self::JobFailed => {
+                "The next tick runs as usual. To make up for the failed one, request an extra run."
+            }
             Self::JobOverdue => "Read the logs of the job's replicas, and compare their clocks.",
             Self::JobWithoutReplica => "Start a replica, or pause or delete the job.",
             Self::JobRunsLong => "Stop the runner if it hangs, or else raise the threshold.",
@@ -286,16 +290,20 @@ impl ProblemKind {
             Self::LockQueueLong => "Hold the lock for less time, or split it into several.",
             Self::QueueOldMessage => "Start more consumers, or read the logs of those that run.",
             Self::QueueDeadLetters => {
-                "Fix the cause of the failures, and then retry or delete the dead letters."
+                "Each dead letter shows its last error. They stay until you retry or delete them."
             }
             Self::RolloutForgotten => "Promote or abort the rollout.",
-            Self::SecretsUnbound => "Run config recipients set with the current recipients and the key.",
-            Self::RoleIncomplete => "Run role permit with --config-report for that role again.",
+            Self::SecretsUnbound => "Encrypt them again: set the same recipients once more, with your key.",
+            Self::RoleIncomplete => "Update the role by repeating its role permit with --config-report.",
             Self::LinkDown => "Start a replica of the link, or delete the link if it's no longer needed.",
             Self::LinkLags => "Check the source and the network, and read the log of the link's leader.",
-            Self::LinkIncomplete => "Fix these at the source, or the flags of the link. Its log lists them.",
-            Self::DamagedRecord => "Find the author of the key in its history, and then undo or delete it.",
-            Self::Unchecked => "Fix the cause: until then, the list may lack problems.",
+            Self::LinkIncomplete => {
+                "The link's log lists what it leaves out. Change those instances, or the link's flags."
+            }
+            Self::DamagedRecord => {
+                "The key's history shows who wrote it. Undo that change, or delete the key."
+            }
+            Self::Unchecked => "There may be more problems than this list shows.",
             Self::Cluster(_) => "Start with this command, or run folkmoot inspect for a full check.",
         }
     }

@@ -135,6 +135,13 @@ impl Subject {
         }
     }
 
+    /// Returns the selector that names this subject, and no other.
+    pub fn selector(&self) -> String {
+        let Self { kind, namespace, name } = self;
+        let separator = if kind.has_namespace() { "/" } else { "" };
+        format!("{}:{namespace}{separator}{name}", kind.name())
+    }
+
     /// Returns whether `selector` names this subject. It is `NAME`, `NAMESPACE/NAME`, or either after `KIND:`. `KIND:`
     /// alone selects all subjects of that kind.
     pub fn is_selected_by(&self, selector: &str) -> bool {

@@ -145,7 +145,7 @@ impl EventsArgs {
 
     async fn print_period(&self, context: &Context, store: &Client, scope: &Scope) -> Result<()> {
         let since_ms = self.since.unwrap_or_else(|| before_now(DEFAULT_PERIOD));
-        let query = Query { since_ms, selector: self.subject.clone(), limit: self.limit };
+        let query = Query { since_ms, selectors: Vec::from_iter(self.subject.clone()), limit: self.limit };
         let found = timeline::read_matching(store, scope, &query, |event| self.is_wanted(event)).await?;
         if found.is_unsupported {
             return Err(Failure::new(NEEDS_TIMES));
@@ -333,7 +333,7 @@ fn print(context: &Context, event: &Event) -> Result<()> {
     context.printer.print(|| plain::lines([line(event)]), || json!(event))
 }
 
-fn line(event: &Event) -> String {
+pub(super) fn line(event: &Event) -> String {
     // etcd records no times, but its events are printed as they arrive.
     let time_ms = event.time_ms.unwrap_or_else(|| Timestamp::now().as_millisecond());
     let mark = if event.is_bad { '!' } else { ' ' };

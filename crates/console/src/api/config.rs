@@ -12,6 +12,7 @@ use folkmoot_client::recipes::config::{
     Settings, Staged,
 };
 use folkmoot_client::{Client, ErrorKind};
+use folkmoot_oncall::describe_rejection;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::{Value, json};
@@ -105,8 +106,11 @@ struct Item {
 pub async fn get(caller: &Caller, Namespace { namespace, reveal }: Namespace) -> Result<Value> {
     let config = caller.store()?.config(namespace);
     let (items, revision) = config.items().await?;
-    let releases = config.history().await?;
+    let mut releases = config.history().await?;
     let state = state(&items, &releases);
+    for release in &mut releases {
+        release.reason = describe_rejection(&release.reason);
+    }
 
     let staged = config.staged().await?;
     let rollout =
@@ -128,7 +132,10 @@ pub async fn get(caller: &Caller, Namespace { namespace, reveal }: Namespace) ->
     let schema = config.schema().await?;
     // In doubt, the page takes the precautions for encrypted secrets.
     let has_recipients = !config.recipients().await.is_ok_and(|recipients| recipients.is_empty());
-    let readers = config.readers().await?;
+    let mut readers = config.readers().await?;
+    for reader in &mut readers {
+        reader.reason = describe_rejection(&reader.reason);
+    }
     let has_model = config.has_model().await?;
     let schema = schema
         .map(|text| if !reveal && schema_may_hold_secret(text.as_bytes()) { MASK.into() } else { text });

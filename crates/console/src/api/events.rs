@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use folkmoot_client::recipes::decode::Process;
-use folkmoot_oncall::timeline::{self, Event, EventKind, Query};
+use folkmoot_oncall::timeline::{self, Event, Query};
 use serde::{Deserialize, Serialize};
 
 use super::now_ms;
@@ -26,6 +26,9 @@ pub struct List {
     #[serde(default)]
     with_releases: bool,
     selector: Option<String>,
+    /// Further selectors, for the page of a service.
+    #[serde(default)]
+    also: Vec<String>,
     /// Only the events of this instance.
     instance: Option<String>,
     #[serde(flatten)]
@@ -42,19 +45,6 @@ pub struct Events {
     until_ms: i64,
 }
 
-fn is_release(event: &Event) -> bool {
-    use EventKind::*;
-    matches!(
-        event.kind,
-        ReleasePublished
-            | ReleaseRolledBack
-            | RolloutStarted
-            | RolloutPromoted
-            | RolloutAborted
-            | ItemsChanged
-    )
-}
-
 /// Returns whether an event names the instance, or one of its registrations or processes.
 fn is_about(event: &Event, id: &str) -> bool {
     let Some(named) = &event.instance else { return false };
@@ -67,7 +57,7 @@ fn is_about(event: &Event, id: &str) -> bool {
 
 /// Returns the newest events of a period, the oldest of them first.
 pub async fn list(caller: &Caller, list: List) -> Result<Events> {
-    let List { seconds, since_ms, until_ms, with_releases, selector, instance, view, readable } = list;
+    let List { seconds, since_ms, until_ms, with_releases, selector, also, instance, view, readable } = list;
     let (store, scope) = (caller.store()?, readable.scope());
     let end_ms = until_ms.unwrap_or_else(now_ms);
     let since_ms = since_ms.unwrap_or(end_ms.saturating_sub(i64::from(seconds) * MS_PER_SECOND));
@@ -75,9 +65,9 @@ pub async fn list(caller: &Caller, list: List) -> Result<Events> {
 
     let mut releases = VecDeque::<Event>::new();
     if let Some(selector) = selector.as_ref().filter(|_| with_releases) {
-        let query = Query { since_ms, selector: Some("config:".to_owned()), limit: RELEASES_MAX };
+        let query = Query { since_ms, selectors: vec!["config:".to_owned()], limit: RELEASES_MAX };
         let is_wanted = |event: &Event| {
-            is_release(event) && is_in_period(event) && !event.subject.is_selected_by(selector)
+            event.kind.is_release() && is_in_period(event) && !event.subject.is_selected_by(selector)
         };
         releases = timeline::read_matching(&store, &scope, &query, is_wanted).await?.events.into();
     }
@@ -90,7 +80,8 @@ pub async fn list(caller: &Caller, list: List) -> Result<Events> {
             rows.push(event);
         }
     };
-    let gap = timeline::for_each(&store, &scope, &Query { since_ms, selector, limit: 0 }, add).await?;
+    let selectors = selector.into_iter().chain(also).collect();
+    let gap = timeline::for_each(&store, &scope, &Query { since_ms, selectors, limit: 0 }, add).await?;
     releases.iter().for_each(|release| rows.push(release));
 
     let (events, omitted) = rows.finish();

@@ -22,7 +22,7 @@ fn next_tick(schedule: &str, after_ms: i64) -> Option<i64> {
     in_zone.or_else(|| ticks_after(schedule, None, after_ms).ok())?.next()
 }
 
-fn describe(JobStatus { schedule, replicas, is_paused, is_requested, runs }: JobStatus) -> Value {
+pub(super) fn describe(JobStatus { schedule, replicas, is_paused, is_requested, runs }: JobStatus) -> Value {
     let next_ms = schedule.as_deref().and_then(|schedule| next_tick(schedule, now_ms()));
     json!({
         "schedule": schedule.map(|schedule| short(schedule.as_bytes())), "next_ms": next_ms,
@@ -66,6 +66,7 @@ enum Action {
     Run,
     Pause,
     Resume,
+    Delete,
 }
 
 pub async fn change(caller: &Caller, Change { name, action }: Change) -> Result<()> {
@@ -74,6 +75,7 @@ pub async fn change(caller: &Caller, Change { name, action }: Change) -> Result<
         Action::Run => store.request_run(&name).await?,
         Action::Pause => store.pause_job(&name).await?,
         Action::Resume => store.resume_job(&name).await?,
+        Action::Delete => store.delete_job(&name).await?,
     }
     Ok(())
 }

@@ -12,6 +12,7 @@ mod keys;
 mod locks;
 mod problems;
 mod queues;
+mod service_page;
 mod services;
 pub mod single_sign_on;
 mod states;
@@ -114,11 +115,15 @@ calls! {
     Read Data queues::get;
     Read Data queues::message;
     Change Data queues::change;
+    Read Data service_page::get;
+    Read Data service_page::history;
+    Read Data service_page::map;
     Read Data services::list;
     Read Data services::instances;
     Read Data services::hosts;
     Read Data services::on_host;
     Change Worker services::drain;
+    Change Worker services::weigh;
     Change Data services::maintenance;
 }
 

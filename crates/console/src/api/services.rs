@@ -294,6 +294,18 @@ pub async fn drain(
 }
 
 #[derive(Deserialize)]
+pub struct Weigh {
+    namespace: String,
+    service: String,
+    id: String,
+    weight: u32,
+}
+
+pub async fn weigh(caller: &Caller, Weigh { namespace, service, id, weight }: Weigh) -> Result<()> {
+    Ok(caller.store()?.registry(&namespace).set_weight(&service, &id, weight).await?)
+}
+
+#[derive(Deserialize)]
 pub struct OnHost {
     namespace: String,
     host: String,

@@ -138,6 +138,22 @@ event_kinds! {
     Gap = "gap",
 }
 
+impl EventKind {
+    /// Returns whether the event changes what the readers of a configuration get.
+    pub fn is_release(self) -> bool {
+        use EventKind::*;
+        matches!(
+            self,
+            ReleasePublished
+                | ReleaseRolledBack
+                | RolloutStarted
+                | RolloutPromoted
+                | RolloutAborted
+                | ItemsChanged
+        )
+    }
+}
+
 impl Serialize for EventKind {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.serialize_str(self.name())

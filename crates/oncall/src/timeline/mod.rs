@@ -44,8 +44,8 @@ const GAPS_MAX: usize = 8;
 pub struct Query {
     /// Start of the period, in milliseconds since 1970. It ends now.
     pub since_ms: i64,
-    /// Selects subjects as [`Subject::is_selected_by`](crate::Subject::is_selected_by) does; `None` for all.
-    pub selector: Option<String>,
+    /// Each selects subjects as [`Subject::is_selected_by`](crate::Subject::is_selected_by) does; none for all.
+    pub selectors: Vec<String>,
     /// Number of events, of which the newest are kept. 0 and larger numbers stand for [`EVENTS_MAX`].
     pub limit: usize,
 }
@@ -93,7 +93,7 @@ pub async fn read_matching(
     is_wanted: impl FnMut(&Event) -> bool,
 ) -> Result<Events> {
     let deadline = Instant::now() + READ_TIME_MAX;
-    let selection = Selection::new(scope, query.selector.as_deref());
+    let selection = Selection::any_of(scope, query.selectors.clone());
     let mut members = Members::new(client, &selection, query.since_ms);
     let mut history = match History::since(client, selection, query.since_ms).await {
         Err(error) if error.is_unsupported_by_store() => {

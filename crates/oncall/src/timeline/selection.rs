@@ -13,7 +13,8 @@ const CONFIGS: &str = "config/";
 #[derive(Clone)]
 pub(super) struct Selection {
     pub scope: Scope,
-    selector: Option<String>,
+    /// Empty for all subjects.
+    selectors: Vec<String>,
     /// The ranges in the index of recipes.
     pub index: Vec<Keys>,
     /// The ranges of instances and of configuration.
@@ -22,9 +23,13 @@ pub(super) struct Selection {
 
 impl Selection {
     pub fn new(scope: &Scope, selector: Option<&str>) -> Self {
+        Self::any_of(scope, Vec::from_iter(selector.map(str::to_owned)))
+    }
+
+    pub fn any_of(scope: &Scope, selectors: Vec<String>) -> Self {
         let mut index = Vec::new();
         let mut records = Vec::new();
-        for (kind, name) in candidates(selector) {
+        for (kind, name) in candidates_of_all(&selectors) {
             let Some(prefix) = prefix_of(kind, name) else { continue };
             index.push(format!("{CATALOG_PREFIX}{prefix}"));
             if matches!(kind, SubjectKind::Service | SubjectKind::Host | SubjectKind::Config) {
@@ -32,16 +37,11 @@ impl Selection {
             }
         }
 
-        Self {
-            scope: scope.clone(),
-            selector: selector.map(str::to_owned),
-            index: ranges(scope, index),
-            records: ranges(scope, records),
-        }
+        Self { scope: scope.clone(), selectors, index: ranges(scope, index), records: ranges(scope, records) }
     }
 
     pub fn selects(&self, subject: &Subject) -> bool {
-        self.selector.as_deref().is_none_or(|selector| subject.is_selected_by(selector))
+        self.selectors.is_empty() || self.selectors.iter().any(|selector| subject.is_selected_by(selector))
     }
 
     /// Returns the recipe that a key of the index records, if it has events, is selected and may be read.
@@ -61,7 +61,7 @@ impl Selection {
 
     /// Returns whether an event of a member can be selected. Any name may be that of a member.
     pub fn may_select_members(&self) -> bool {
-        candidates(self.selector.as_deref()).iter().any(|(kind, _)| *kind == SubjectKind::Store)
+        candidates_of_all(&self.selectors).iter().any(|(kind, _)| *kind == SubjectKind::Store)
     }
 
     /// Returns one key that the user may read; `None` if no range is selected.
@@ -71,9 +71,15 @@ impl Selection {
     }
 }
 
+fn candidates_of_all(selectors: &[String]) -> Vec<(SubjectKind, &str)> {
+    if selectors.is_empty() {
+        return candidates("");
+    }
+    selectors.iter().flat_map(|selector| candidates(selector)).collect()
+}
+
 /// Returns the kinds that a selector may name, each with the name; an empty name stands for all.
-fn candidates(selector: Option<&str>) -> Vec<(SubjectKind, &str)> {
-    let selector = selector.unwrap_or_default();
+fn candidates(selector: &str) -> Vec<(SubjectKind, &str)> {
     for kind in SubjectKind::ALL {
         if let Some(name) = selector.strip_prefix(kind.name()).and_then(|rest| rest.strip_prefix(':')) {
             return vec![(kind, name)];

@@ -1,0 +1,265 @@
+//! Finds what belongs to a service (decision 103).
+//!
+//! A recipe belongs to it if its name begins with `apps/SERVICE/`, or if the service's lifecycle has declared it. One that
+//! nobody has declared counts as the service's while one of its instances leads it, or was the last to run it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use folkmoot_client::kv::GetOptions;
+use folkmoot_client::recipes::decode::{ElectionRecord, Process, declared_by, recorded_recipe};
+use folkmoot_client::recipes::registry::{self, HealthCounts, Instance, Record};
+use folkmoot_client::{CATALOG_PREFIX, Client, KeyValue, RecipeKind, Result};
+use futures_util::{StreamExt as _, stream};
+use tokio::time::Instant;
+
+use crate::scope::Scope;
+use crate::search::{NAMES_MAX, attempt, for_each_key, keys_only, namespaces_with_readers, push_within};
+use crate::subject::{Subject, SubjectKind};
+
+/// Most instances whose records are kept. The others are only counted.
+const INSTANCES_MAX: usize = 200;
+/// Most recipes of one service.
+const RECIPES_MAX: usize = 200;
+pub(super) const CONCURRENT_READS: usize = 16;
+
+/// The instances, configurations and recipes of a service.
+#[derive(Debug, Default)]
+pub struct Parts {
+    /// The first instances.
+    pub instances: Vec<Instance>,
+    /// All instances.
+    pub health: HealthCounts,
+    /// The configuration with the service's name, or else those that its instances read.
+    pub configs: Vec<String>,
+    /// Its jobs, elections, queues, shards and contended locks.
+    pub recipes: Vec<Subject>,
+    /// The elections that it had declared, and that have left no record. They may still have problems and events.
+    pub former: Vec<Subject>,
+    /// The jobs that no service is known to own.
+    pub unowned_jobs: Vec<String>,
+    /// A sentence for each part of the store that wasn't searched.
+    pub gaps: Vec<String>,
+}
+
+/// Returns the prefix below which a service keeps its own keys.
+pub(super) fn own_prefix(service: &Subject) -> String {
+    format!("apps/{}/", service.name)
+}
+
+impl Parts {
+    /// Searches the keys in `scope` until `deadline`.
+    ///
+    /// # Errors
+    /// Fails only if the store is unreachable, or rejects the login.
+    pub async fn find(client: &Client, scope: &Scope, service: &Subject, deadline: Instant) -> Result<Self> {
+        let mut parts = Self::default();
+        let mut search = Search { client, scope, service, instance_ids: BTreeSet::new() };
+        let gap = attempt("Instances", deadline, search.instances(&mut parts)).await?;
+
+        let mut configs = Vec::new();
+        let gaps = tokio::try_join!(
+            attempt("Configurations", deadline, search.configs(&mut configs)),
+            attempt("Jobs, elections or queues", deadline, search.recipes(&mut parts)),
+        )?;
+        parts.configs = configs;
+        parts.recipes.sort();
+        parts.gaps.extend([gap, gaps.0, gaps.1].into_iter().flatten());
+        Ok(parts)
+    }
+
+    /// Returns the service and all that belongs to it.
+    pub fn subjects(&self, service: &Subject) -> Vec<Subject> {
+        let configs = self.configs.iter().map(|name| Subject::new(SubjectKind::Config, name));
+        let recipes = self.recipes.iter().chain(&self.former).cloned();
+        [service.clone()].into_iter().chain(configs).chain(recipes).collect()
+    }
+
+    /// Returns the names of its recipes of one kind.
+    pub fn names(&self, kind: SubjectKind) -> Vec<String> {
+        self.recipes.iter().filter(|recipe| recipe.kind == kind).map(|recipe| recipe.name.clone()).collect()
+    }
+}
+
+/// The last declaration of a name.
+#[derive(Clone, Copy)]
+struct Declaration {
+    is_own: bool,
+    /// The revision of its deletion; `None` while it's live.
+    ended: Option<i64>,
+}
+
+struct Search<'a> {
+    client: &'a Client,
+    scope: &'a Scope,
+    service: &'a Subject,
+    /// The ids under which the service's processes lead, run jobs and report.
+    instance_ids: BTreeSet<String>,
+}
+
+impl Search<'_> {
+    fn is_own_process(&self, process: &[u8]) -> bool {
+        Process::parse(process).is_some_and(|process| self.instance_ids.contains(&process.instance))
+    }
+
+    fn may_read(&self, subject: &Subject) -> bool {
+        subject.prefix().is_some_and(|prefix| self.scope.covers(&prefix))
+    }
+
+    async fn instances(&mut self, parts: &mut Parts) -> Result<()> {
+        let prefix = self.service.prefix().unwrap_or_default();
+        let ids = &mut self.instance_ids;
+        let add = |kv: &KeyValue| {
+            let Some(instance) = registry::read(kv) else { return Ok(()) };
+            parts.health.add(instance.health);
+            if ids.len() < NAMES_MAX {
+                ids.insert(Record::read(kv).map_or_else(|| instance.id.clone(), |record| record.name));
+            }
+            if parts.instances.len() < INSTANCES_MAX {
+                parts.instances.push(instance);
+            }
+            Ok(())
+        };
+        for_each_key(self.client, self.scope, &prefix, GetOptions::default(), add).await
+    }
+
+    async fn configs(&self, found: &mut Vec<String>) -> Result<()> {
+        let name = &self.service.name;
+        let may_read = |name: &str| self.may_read(&Subject::new(SubjectKind::Config, name));
+        if may_read(name) && self.client.config(name).is_in_use().await? {
+            found.push(name.clone());
+            return Ok(());
+        }
+        if self.instance_ids.is_empty() {
+            return Ok(());
+        }
+
+        let mut namespaces = Vec::new();
+        let mut outcome = namespaces_with_readers(self.client, self.scope, &mut namespaces).await;
+        namespaces.retain(|name| may_read(name));
+        let read = |name: String| async move { (self.client.config(&name).readers().await, name) };
+        let mut reports = stream::iter(namespaces).map(read).buffered(CONCURRENT_READS);
+        // One unreadable namespace doesn't hide the others.
+        while let Some((readers, name)) = reports.next().await {
+            match readers {
+                Ok(readers)
+                    if readers.iter().any(|reader| self.is_own_process(reader.process.as_bytes())) =>
+                {
+                    push_within(found, name, RECIPES_MAX)?;
+                }
+                other => outcome = outcome.and(other.map(drop)),
+            }
+        }
+        outcome
+    }
+
+    async fn recipes(&self, parts: &mut Parts) -> Result<()> {
+        let mut declarations = self.declarations().await?;
+        let own_prefix = own_prefix(self.service);
+
+        let mut undeclared_jobs = Vec::new();
+        let add = |kv: &KeyValue| {
+            let Some((name, kind)) = recorded_recipe(&kv.key) else { return Ok(()) };
+            let recipe = Subject::new(subject_kind(kind), &name);
+            let declaration =
+                declarations.get(&name).filter(|_| matches!(kind, RecipeKind::Job | RecipeKind::Election));
+            let is_led = || {
+                let leader =
+                    ElectionRecord::parse(&kv.value).process.filter(|_| kind == RecipeKind::Election);
+                leader.is_some_and(|leader| self.instance_ids.contains(&leader.instance))
+            };
+            match declaration.map(|declaration| declaration.is_own) {
+                _ if !self.may_read(&recipe) => Ok(()),
+                Some(false) => Ok(()),
+                None if name.starts_with("apps/") && !name.starts_with(&own_prefix) => Ok(()),
+                None if kind == RecipeKind::Job && !name.starts_with(&own_prefix) => {
+                    push_within(&mut undeclared_jobs, name, NAMES_MAX)
+                }
+                None if !name.starts_with(&own_prefix) && !is_led() => Ok(()),
+                _ => push_within(&mut parts.recipes, recipe, RECIPES_MAX),
+            }
+        };
+        for_each_key(self.client, self.scope, CATALOG_PREFIX, GetOptions::default(), add).await?;
+
+        // A job always has a record, and an election only while it has a leader.
+        declarations.retain(|name, declaration| {
+            declaration.is_own && !parts.recipes.iter().any(|recipe| recipe.name == *name)
+        });
+        for (name, declaration) in declarations {
+            let list = if declaration.ended.is_none() { &mut parts.recipes } else { &mut parts.former };
+            let election = Subject::new(SubjectKind::Election, name);
+            if self.may_read(&election) {
+                push_within(list, election, RECIPES_MAX)?;
+            }
+        }
+        self.assign_by_runner(undeclared_jobs, parts).await
+    }
+
+    /// Returns the last declaration of each name, as far as the history reaches.
+    async fn declarations(&self) -> Result<BTreeMap<String, Declaration>> {
+        let mut found = BTreeMap::<String, Declaration>::new();
+        let mut add = |key: &[u8], ended: Option<i64>| {
+            let Some((name, is_own)) = declared_by(key, &self.service.namespace, &self.service.name) else {
+                return;
+            };
+            let is_newer = |last: &Declaration| ended.unwrap_or(i64::MAX) > last.ended.unwrap_or(i64::MAX);
+            if found.get(name).map_or(found.len() < NAMES_MAX, is_newer) {
+                found.insert(name.to_owned(), Declaration { is_own, ended });
+            }
+        };
+
+        let add_live = |kv: &KeyValue| {
+            if kv.lease != 0 {
+                add(&kv.key, None);
+            }
+            Ok(())
+        };
+        for_each_key(self.client, self.scope, CATALOG_PREFIX, keys_only(), add_live).await?;
+
+        for keys in self.scope.within(CATALOG_PREFIX) {
+            let (from_revision, newest_per_folder) = (0, false);
+            let mut resume = None;
+            loop {
+                let page = match self.client.deletions(&keys, from_revision, newest_per_folder, resume).await
+                {
+                    Err(error) if error.is_unsupported_by_store() => return Ok(found),
+                    page => page?,
+                };
+                page.deletions.iter().for_each(|deletion| add(&deletion.key, Some(deletion.revision)));
+                resume = page.resume;
+                if resume.is_none() {
+                    break;
+                }
+            }
+        }
+        Ok(found)
+    }
+
+    async fn assign_by_runner(&self, jobs: Vec<String>, parts: &mut Parts) -> Result<()> {
+        if self.instance_ids.is_empty() {
+            parts.unowned_jobs = jobs;
+            return Ok(());
+        }
+
+        let read = |name: String| async move { (self.client.last_run(&name).await, name) };
+        let mut runs = stream::iter(jobs).map(read).buffered(CONCURRENT_READS);
+        while let Some((run, name)) = runs.next().await {
+            // A damaged job is a problem of its own.
+            if run.ok().flatten().is_some_and(|run| self.is_own_process(run.runner.as_bytes())) {
+                push_within(&mut parts.recipes, Subject::new(SubjectKind::Job, name), RECIPES_MAX)?;
+            } else {
+                parts.unowned_jobs.push(name);
+            }
+        }
+        Ok(())
+    }
+}
+
+fn subject_kind(kind: RecipeKind) -> SubjectKind {
+    match kind {
+        RecipeKind::Election => SubjectKind::Election,
+        RecipeKind::Job => SubjectKind::Job,
+        RecipeKind::Lock => SubjectKind::Lock,
+        RecipeKind::Queue => SubjectKind::Queue,
+        RecipeKind::Shards => SubjectKind::Shards,
+    }
+}
