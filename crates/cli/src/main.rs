@@ -91,6 +91,9 @@ fn run(words: Vec<OsString>) -> Result<()> {
             "Folkmoot's image has no shell: make the container's command what the shell would run, such as \
              `etcd --name a` or `dev --trusted-network`, and run scripts in another image",
         )),
+        Program::Command(words) if !conventions().has_etcd_exit_codes && help::wants_all(&words[1..]) => {
+            Ok(write!(anstream::stdout(), "{}", help::page_of_all(Cli::command()).ansi())?)
+        }
         Program::Command(words) => match command_line::parse(words.clone()) {
             Ok(cli) => run_command(cli),
             Err(error) if conventions().has_etcd_exit_codes => etcd_tools::report(&error),

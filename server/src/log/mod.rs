@@ -34,7 +34,7 @@ pub fn init(config: &Config) -> Result<(), String> {
     let outputs = config.log_outputs.iter().map(|name| Output::open(name, config));
     let layer = LineLayer {
         level: tracing_level(config.log_level),
-        format: config.log_format,
+        format: Some(config.log_format),
         outputs: outputs.collect::<Result<_, _>>()?,
     };
     // Fails if the embedding program has its own subscriber, which then receives the events.
@@ -45,8 +45,7 @@ pub fn init(config: &Config) -> Result<(), String> {
 /// Installs a log output that passes each warning or error to `write`, as one line of text. Has no effect if the process
 /// already has one.
 pub fn init_warnings(write: fn(&[u8])) {
-    let layer =
-        LineLayer { level: Level::WARN, format: LogFormat::Console, outputs: vec![Output::Function(write)] };
+    let layer = LineLayer { level: Level::WARN, format: None, outputs: vec![Output::Function(write)] };
     let _ = tracing_subscriber::registry().with(layer).try_init();
 }
 
@@ -116,7 +115,8 @@ impl Output {
 
 struct LineLayer {
     level: Level,
-    format: LogFormat,
+    /// `None` for the warnings of a command.
+    format: Option<LogFormat>,
     outputs: Vec<Output>,
 }
 
@@ -127,7 +127,10 @@ impl<S: Subscriber> Layer<S> for LineLayer {
     }
 
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
-        let line = render(event, self.format, SystemTime::now());
+        let line = match self.format {
+            Some(format) => render(event, format, SystemTime::now()),
+            None => render_warning(event, SystemTime::now()),
+        };
         for output in &self.outputs {
             // Ignore errors: if logging itself fails, there is nowhere to report it.
             let _ = output.write(line.as_bytes());
@@ -163,6 +166,19 @@ fn render(event: &Event<'_>, format: LogFormat, now: SystemTime) -> String {
             format!("{ts}\t{level}\t{caller}\t{message}\t{named}\n")
         }
     }
+}
+
+/// Formats an event for the user of a command, who has no use for a source location.
+fn render_warning(event: &Event<'_>, now: SystemTime) -> String {
+    let mut fields = Fields::default();
+    event.record(&mut fields);
+
+    let message = fields.message.replace('\n', " ");
+    let mut line = format!("{}\t{}\t{message}", timestamp(now), level_name(event.metadata()));
+    for (name, value) in &fields.named {
+        let _ = write!(line, " {name}={value}");
+    }
+    line + "\n"
 }
 
 fn level_name(metadata: &Metadata<'_>) -> &'static str {
@@ -294,7 +310,7 @@ mod tests {
             // The second pass simulates a restart, which must append to the file.
             let outputs = config.log_outputs.iter().map(|name| Output::open(name, &config));
             let outputs = outputs.collect::<Result<_, _>>().expect("the folder exists");
-            let layer = LineLayer { level: Level::INFO, format: LogFormat::Json, outputs };
+            let layer = LineLayer { level: Level::INFO, format: Some(LogFormat::Json), outputs };
             tracing::subscriber::with_default(tracing_subscriber::registry().with(layer), || {
                 tracing::info!("started");
             });

@@ -53,7 +53,8 @@ def assert_recorded(name, lines):
 
 def commands(*path):
     """Yields the commands and flags that the help doesn't mark as experimental, with their defaults."""
-    page = subprocess.check_output([FOLKMOOT, *path, "--help"], env={}, text=True, timeout=HANG_SECONDS)
+    words = [*path, "--help"] if path else ["help", "--all"]
+    page = subprocess.check_output([FOLKMOOT, *words], env={}, text=True, timeout=HANG_SECONDS)
     summary = page.partition("\n\n")[0]
     if EXPERIMENTAL in summary:
         return

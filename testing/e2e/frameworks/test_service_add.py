@@ -107,7 +107,7 @@ def test_a_service_can_be_added_early_renewed_and_deleted(site, root, store):
     works(second, fails=True)
     works(other)
     assert "v" in root("get", "apps/shop/k", "--environment=prod")
-    assert "no such service" in root("service", "delete", "shop", "--environment=prod", fails=True)
+    assert "no such service" in root("service", "delete", "shop", "--access-only", "--environment=prod", fails=True)
 
 
 def test_an_interrupted_run_is_finished_and_a_taken_or_invalid_name_does_no_harm(site, root, store):
@@ -127,6 +127,6 @@ def test_an_interrupted_run_is_finished_and_a_taken_or_invalid_name_does_no_harm
     # The last two have the same characters where a token's name may have them.
     for service, environment in [("shop", ""), ("x" * 63, "y" * 63), ("a_b", "c"), ("a-b.c", "")]:
         site.run("put", f"apps/{service}/k", "v", env=add(root, service, environment))
-    root("service", "delete", "shop")
+    root("service", "delete", "shop", "--access-only")
     if store == "folkmoot":
         assert "shop" in [token["name"] for token in json.loads(root("token", "list", "-w=json"))["tokens"]]

@@ -55,7 +55,8 @@ def test_the_archive_and_the_deb_come_with_checksums_and_an_sbom(tmp_path):
 
 
 def test_the_binary_has_every_setting_that_a_deployment_uses(site):
-    helps = "".join(site.run(*command.split(), "--help") for command in ("", "serve", "agent", "import", "link"))
+    helps = site.run("help", "--all")
+    helps += "".join(site.run(command, "--help") for command in ("serve", "agent", "import", "link"))
     text = render(FEATURES, LINKS) + run(tool("docker-compose"), "--file", ROOT / "deploy/compose.yaml", "config")
     text += "".join((ROOT / "deploy/systemd" / name).read_text() for name in ("folkmoot.env", "folkmoot.service"))
     used = {name.lower().replace("_", "-") for name in re.findall(r'(?:- "?--|FOLKMOOT_)([-\w]+)', text)}

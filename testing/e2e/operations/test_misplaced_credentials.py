@@ -61,7 +61,7 @@ def flags_of(page):
 
 def places(site, *path):
     """Yields each argument, flag and variable that the help of this command and its subcommands shows."""
-    page = site.run(*path, "--help")
+    page = site.run(*path, "--help") if path else site.run("help", "--all")
     subcommands = set(re.findall(r"^  ([a-z][\w-]*)  +[A-Z]", page, re.MULTILINE))
     if not path:
         subcommands |= FREE_PORTS.keys()
@@ -82,7 +82,7 @@ def places(site, *path):
     for at, argument in enumerate(arguments):
         yield Place(line(*["1"] * at, SLOT, *fillers[at + 1 :]), argument)
 
-    connection_flags = flags_of(site.run("--help")) if path in CONNECTING else []
+    connection_flags = flags_of(site.run("help", "--all")) if path in CONNECTING else []
     for flag, placeholder in flags_of(page) + connection_flags:
         yield Place(line(f"{flag}={SLOT}", *fillers, without=flag), placeholder)
         if path == ("serve",) or (flag, placeholder) in connection_flags:

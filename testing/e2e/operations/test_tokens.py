@@ -184,7 +184,7 @@ def test_a_revocation_lists_only_its_own_leases_and_apart_those_that_no_member_k
 
     password = re.search(r"FOLKMOOT_PASSWORD=(\S+)", run("service add web"))[1].strip("'")
     of_service = leased_key(password, key="apps/web/a")
-    output = run("service delete web")
+    output = run("service delete web --access-only")
     assert listed(output) == ({of_service: "token:web"}, set()) and "end in 15 s" in output
     assert "Not every member" not in output
 

@@ -18,7 +18,7 @@ mod completion_tests;
 #[cfg(test)]
 mod vocabulary_tests;
 
-/// A key-value and coordination store that speaks the etcd v3 API: server and client
+/// Service discovery, live configuration and coordination, on a store that speaks the etcd v3 API
 #[derive(Parser)]
 #[command(
     name = "folkmoot",

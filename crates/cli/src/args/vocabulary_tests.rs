@@ -204,7 +204,7 @@ fn a_secret_in_the_wrong_place_is_refused_and_not_repeated() {
 #[test]
 fn a_wrong_guess_gets_advice_in_place_of_a_similar_word() {
     for (line, advice) in [
-        ("status", "inspect"),
+        ("health", "folkmoot status"),
         ("cluster health", "inspect"),
         ("ls app/", "--keys-only"),
         ("unlock deploy", "revoke"),
@@ -229,7 +229,7 @@ fn a_wrong_guess_gets_advice_in_place_of_a_similar_word() {
         ("config get shop --release 1", "config diff"),
         ("config unset shop limit", "config delete"),
         ("delete a --range-end=", "--range-end is empty"),
-        ("registry get users", "registry list"),
+        ("service describe users", "service show"),
         ("registry deregister users a", "drain"),
         ("registry delete users a", "drain"),
         ("registry register web --port 8081", "HOST:PORT"),

@@ -23,7 +23,7 @@ const TOP_LEVEL: &str = "";
 const ANY_COMMAND: &str = "*";
 /// A command, the words that it refuses, and what to do instead. A word stands for its synonyms too.
 const ADVICE: [(&str, &[&str], &str); 30] = [
-    (TOP_LEVEL, &["status", "health"], "`folkmoot inspect` checks the cluster"),
+    (TOP_LEVEL, &["health"], "`folkmoot status` checks the cluster and its applications"),
     (
         "cluster",
         &["status", "health", "list"],
@@ -58,7 +58,11 @@ const ADVICE: [(&str, &[&str], &str); 30] = [
     ("job", &["status"], "`folkmoot job list` shows all jobs, and `folkmoot job runs NAME` the runs of one"),
     ("job", &["stop"], "`folkmoot job pause NAME` lets no further tick start; a running tick continues"),
     ("registry", &["undrain", "resume"], "`folkmoot registry drain SERVICE ID --undo` ends a drain"),
-    ("registry", &["get"], "`folkmoot registry list SERVICE` lists the instances"),
+    (
+        "registry",
+        &["status", "info", "describe"],
+        "`folkmoot service show SERVICE` shows all about a service",
+    ),
     ("registry", &["deregister", "unregister"], REMOVE_INSTANCE),
     ("registry delete", &[MASK], REMOVE_INSTANCE),
     (

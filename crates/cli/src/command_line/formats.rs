@@ -7,7 +7,7 @@ use clap::ArgMatches;
 use clap::error::ErrorKind;
 
 /// The commands whose results have columns.
-const WITH_TABLE: [&str; 26] = [
+const WITH_TABLE: [&str; 28] = [
     "alarm list",
     "backup list",
     "config history",
@@ -29,8 +29,10 @@ const WITH_TABLE: [&str; 26] = [
     "queue list",
     "queue show",
     "registry list",
+    "registry show",
     "role list",
     "snapshot status",
+    "status",
     "token list",
     "top",
     "user list",

@@ -7,7 +7,7 @@ use folkmoot_client::{Client, Get, Keys, environments};
 
 use crate::conventions::conventions;
 use crate::failure::{Failure, Result};
-use crate::{input, output};
+use crate::output;
 
 /// The consent that a deletion needs before it may reach into environments.
 #[derive(Args)]
@@ -63,11 +63,10 @@ pub async fn confirm(store: &Client, ranges: impl IntoIterator<Item = Keys>) -> 
              {details}"
         )));
     }
-    output::prompt(&format!("This can delete keys of environments; {details}\nContinue? [y/N] "))?;
-    match input::line()?.trim().to_ascii_lowercase().as_str() {
-        "y" | "yes" => Ok(()),
-        _ => Err(Failure::new("cancelled, nothing was deleted")),
+    if !output::agrees(&format!("This can delete keys of environments; {details}\nContinue?"))? {
+        return Err(Failure::new("cancelled, nothing was deleted"));
     }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -9,6 +9,8 @@ use super::catalog::recipe_names;
 use crate::context::Context;
 use crate::environment;
 use crate::failure::{Failure, Result};
+use crate::output::list::{Cell, toned};
+use crate::output::style::Tone;
 use crate::output::{list, note, note_with_environment, plain};
 
 /// Inspect, pause and start scheduled jobs, and preview a schedule
@@ -158,25 +160,43 @@ async fn print_jobs(context: &Context, store: &Client, prefix: &str) -> Result<(
         note_with_environment("no job found; check --environment, and --key-prefix for a client with one");
     }
 
-    let row = |(name, job): &(String, JobStatus)| {
-        let last = job.runs.first();
-        [
-            name.clone(),
-            job.schedule.clone().unwrap_or_default(),
-            job_state(job).to_owned(),
-            job.replicas.to_string(),
-            list::time(last.map(|run| run.started_ms)),
-            last.map_or("", run_state).to_owned(),
-        ]
-    };
-    let document = |(name, job): &(String, JobStatus)| {
-        json!({
-            "name": name, "schedule": job.schedule, "state": job_state(job), "replicas": job.replicas,
-            "last_run": job.runs.first().map(run_document),
-        })
-    };
-    let titles = ["NAME", "SCHEDULE", "STATE", "REPLICAS", "LAST RUN", "RESULT"];
-    context.printer.print_list(titles, jobs.iter().map(row), || jobs.iter().map(document).collect())
+    context.printer.print_list(
+        ["NAME", "SCHEDULE", "STATE", "REPLICAS", "LAST RUN", "RESULT"],
+        jobs.iter().map(job_row),
+        || jobs.iter().map(job_document).collect(),
+    )
+}
+
+pub(super) fn job_row((name, job): &(String, JobStatus)) -> [Cell; 6] {
+    const STATE: usize = 2;
+    const RESULT: usize = 5;
+    let last = job.runs.first();
+    let row = [
+        name.clone(),
+        job.schedule.clone().unwrap_or_default(),
+        job_state(job).to_owned(),
+        job.replicas.to_string(),
+        list::time(last.map(|run| run.started_ms)),
+        last.map_or("", run_state).to_owned(),
+    ];
+    let is_idle = job.is_paused || job.replicas == 0;
+    toned(row, &[(STATE, Tone::Warning.when(is_idle)), (RESULT, last.map(run_tone).unwrap_or_default())])
+}
+
+pub(super) fn job_document((name, job): &(String, JobStatus)) -> Value {
+    json!({
+        "name": name, "schedule": job.schedule, "state": job_state(job), "replicas": job.replicas,
+        "last_run": job.runs.first().map(run_document),
+    })
+}
+
+fn run_tone(run: &JobRun) -> Tone {
+    match run.state {
+        RunState::Running => Tone::Plain,
+        RunState::Succeeded => Tone::Good,
+        RunState::Failed => Tone::Bad,
+        RunState::Interrupted => Tone::Warning,
+    }
 }
 
 async fn print_runs(context: &Context, store: &Client, name: &str) -> Result<()> {
@@ -201,7 +221,9 @@ async fn print_runs(context: &Context, store: &Client, name: &str) -> Result<()>
         ]
     };
     let titles = ["TICK", "ATTEMPT", "STATE", "RUNNER", "STARTED", "DURATION", "SKIPPED", "ERROR"];
-    context.printer.print_list(titles, runs.iter().map(row), || runs.iter().map(run_document).collect())
+    let state_column = 2;
+    let rows = runs.iter().map(|run| toned(row(run), &[(state_column, run_tone(run))]));
+    context.printer.print_list(titles, rows, || runs.iter().map(run_document).collect())
 }
 
 fn job_state(job: &JobStatus) -> &'static str {

@@ -51,8 +51,11 @@ mod remaining_leases;
 pub mod render;
 pub mod role;
 mod service_access;
+mod service_delete;
+mod service_show;
 pub mod snapshot;
 pub mod statefulset;
+pub mod status;
 pub mod token;
 pub mod top;
 pub mod txn;
@@ -89,6 +92,7 @@ pub enum ClientCommand {
     Render(render::RenderArgs),
     Member(member::MemberArgs),
     Endpoint(endpoint::EndpointArgs),
+    Status(status::StatusArgs),
     Inspect(inspect::InspectArgs),
     Problem(problem::ProblemArgs),
     Events(events::EventsArgs),
@@ -147,6 +151,7 @@ impl ClientCommand {
             | Self::Site(_)
             | Self::Config(_)
             | Self::Render(_)
+            | Self::Status(_)
             | Self::Problem(_)
             | Self::Events(_)
             | Self::MakeMirror(_)
@@ -226,6 +231,7 @@ impl ClientCommand {
             Self::Render(args) => args.run(context).await,
             Self::Member(args) => args.run(context).await,
             Self::Endpoint(args) => args.run(context).await,
+            Self::Status(args) => args.run(context).await,
             Self::Inspect(args) => args.run(context).await,
             Self::Problem(args) => args.run(context).await,
             Self::Events(args) => args.run(context).await,

@@ -6,7 +6,9 @@ use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, Subcommand};
 use folkmoot_client::{Client, Error, ErrorKind};
 use folkmoot_diagnosis::{Cluster, Verdict};
-use folkmoot_oncall::problems::{Coverage, Problem, ProblemKind, StoreScan, or_unchecked, with_cluster};
+use folkmoot_oncall::problems::{
+    Coverage, Problem, ProblemKind, Severity, StoreScan, or_unchecked, with_cluster,
+};
 use folkmoot_oncall::{Scope, Subject, SubjectKind, notes};
 use serde_json::json;
 use similar::{Algorithm, capture_diff_slices, diff_ratio};
@@ -14,7 +16,9 @@ use tokio::time::Instant;
 
 use crate::context::Context;
 use crate::failure::{Failure, Result};
-use crate::output::{list, note, plain};
+use crate::output::list::Cell;
+use crate::output::style::{Styled, Tone};
+use crate::output::{Printer, list, note, plain};
 use crate::units::parse_duration;
 
 const TITLES: [&str; 6] = ["ENVIRONMENT", "SUBJECT", "PROBLEM", "SINCE", "CAUSE", "COMMAND"];
@@ -164,26 +168,7 @@ impl ProblemArgs {
 
         match self.command {
             ProblemCommand::List { subject, all } => {
-                let deadline = Instant::now() + context.connect.command_timeout;
-                let query_members = async {
-                    let members = super::inspect::all_members(context).await;
-                    members.map(Cluster::new).map_err(|failure| failure.describe())
-                };
-                let mut is_limited = false;
-                let applications = Box::pin(async {
-                    let (problems, scope) = search(Coverage::All).run(subject.as_deref()).await?;
-                    is_limited = scope.below(&self.key_prefix) != Scope::all();
-                    Ok(problems)
-                });
-                let problems = with_cluster(&store, deadline, query_members, applications).await?;
-                if problems.is_empty() && is_empty_environment(&store, deadline).await {
-                    return Err(Failure::new(
-                        "the environment has no keys, check its name with `folkmoot environment list`",
-                    ));
-                }
-
-                let limit = if is_limited { ", among the applications that this user may read" } else { "" };
-                let extent = format!("{}{limit}", in_environment(&store));
+                let (problems, extent) = search(Coverage::All).with_cluster(subject.as_deref()).await?;
                 print_list(context, problems, subject.as_deref(), all, &extent)
             }
             ProblemCommand::Dismiss(selection) => {
@@ -232,14 +217,39 @@ pub(super) fn in_environment(store: &Client) -> String {
 }
 
 /// The place in which a command looks for problems.
-struct Search<'a> {
-    context: &'a Context,
-    store: &'a Client,
-    key_prefix: &'a str,
-    coverage: Coverage,
+pub(super) struct Search<'a> {
+    pub context: &'a Context,
+    pub store: &'a Client,
+    pub key_prefix: &'a str,
+    pub coverage: Coverage,
 }
 
 impl Search<'_> {
+    /// Returns the problems of the cluster and its applications, and the words that end a sentence about their absence.
+    pub async fn with_cluster(self, selector: Option<&str>) -> Result<(Vec<Problem>, String)> {
+        let Self { context, store, key_prefix, .. } = self;
+        let deadline = Instant::now() + context.connect.command_timeout;
+        let query_members = async {
+            let members = super::inspect::all_members(context).await;
+            members.map(Cluster::new).map_err(|failure| failure.describe())
+        };
+        let mut is_limited = false;
+        let applications = Box::pin(async {
+            let (problems, scope) = self.run(selector).await?;
+            is_limited = scope.below(key_prefix) != Scope::all();
+            Ok(problems)
+        });
+        let problems = with_cluster(store, deadline, query_members, applications).await?;
+        if problems.is_empty() && is_empty_environment(store, deadline).await {
+            return Err(Failure::new(
+                "the environment has no keys, check its name with `folkmoot environment list`",
+            ));
+        }
+
+        let limit = if is_limited { ", among the applications that this user may read" } else { "" };
+        Ok((problems, format!("{}{limit}", in_environment(store))))
+    }
+
     /// As [`scan_problems`], but continues while a long read makes progress, and also returns the user's scope. The
     /// problems of other subjects than `selector` may be missing.
     async fn run(self, selector: Option<&str>) -> folkmoot_client::Result<(Vec<Problem>, Scope)> {
@@ -331,29 +341,40 @@ fn print_list(
         note(&format!("no problems{subjects}{extent}"));
     }
 
-    let row = |problem: &Problem| {
-        let mark = if problem.is_dismissed { " (dismissed)" } else { "" };
-        [
-            problem.environment.clone(),
-            problem.subject.to_string(),
-            format!("{}{mark}", problem.kind.name()),
-            list::time(problem.since_ms),
-            problem.cause.clone(),
-            problem.command.clone(),
-        ]
-    };
-    let rows = problems.iter().map(row);
-    if problems.iter().any(|problem| !problem.environment.is_empty()) {
-        context.printer.print_list(TITLES, rows, || json!(problems))?;
-    } else {
-        let [_, titles @ ..] = TITLES;
-        context.printer.print_list(titles, rows.map(|[_, cells @ ..]| cells), || json!(problems))?;
-    }
+    context.printer.print_styled(|| table(context.printer, &problems), || json!(problems))?;
 
     if problems.iter().any(|problem| !problem.is_dismissed) {
         return Err(Failure::silent(Verdict::Degraded.exit_code()));
     }
     Ok(())
+}
+
+pub(super) fn tone(problem: &Problem) -> Tone {
+    match problem.severity {
+        _ if problem.is_dismissed => Tone::Plain,
+        Severity::Critical => Tone::Bad,
+        Severity::Warning => Tone::Warning,
+    }
+}
+
+pub(super) fn table(printer: Printer, problems: &[Problem]) -> Styled {
+    let row = |problem: &Problem| {
+        let mark = if problem.is_dismissed { " (dismissed)" } else { "" };
+        [
+            problem.environment.clone().into(),
+            problem.subject.to_string().into(),
+            Cell { tone: tone(problem), ..format!("{}{mark}", problem.kind.name()).into() },
+            list::time(problem.since_ms).into(),
+            problem.cause.clone().into(),
+            Cell { is_whole: true, ..problem.command.clone().into() },
+        ]
+    };
+    let rows = problems.iter().map(row);
+    if problems.iter().any(|problem| !problem.environment.is_empty()) {
+        return printer.table(TITLES, rows);
+    }
+    let [_, titles @ ..] = TITLES;
+    printer.table(titles, rows.map(|[_, cells @ ..]: [Cell; 6]| cells))
 }
 
 fn print_change(context: &Context, problem: &Problem) -> Result<()> {

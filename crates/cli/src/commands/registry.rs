@@ -15,20 +15,26 @@ use serde_json::{Value, json as value};
 
 use super::health_check::HealthCheckArgs;
 use super::lock::release_in_time;
-use super::service_access::{AddArgs, DeleteArgs};
+use super::service_access::AddArgs;
+use super::service_delete::DeleteArgs;
+use super::service_show::ShowArgs;
 use crate::child::{ChildArgs, Running, outcome};
 use crate::context::Context;
 use crate::failure::{Failure, Result};
+use crate::output::list::{Cell, toned};
+use crate::output::style::Tone;
 use crate::output::{list, log_warnings, note, note_empty, note_with_environment, plain};
 use crate::signals::StopRequests;
 use crate::values::duration_or_zero;
 
 const SERVICE_TITLES: [&str; 9] =
     ["NAMESPACE", "SERVICE", "INSTANCES", "UP", "DEGRADED", "DOWN", "PAUSED", "VERSIONS", "ZONES"];
-const INSTANCE_TITLES: [&str; 9] =
+pub(super) const INSTANCE_TITLES: [&str; 9] =
     ["ID", "ADDRESS", "HEALTH", "WEIGHT", "ZONE", "VERSION", "ATTRIBUTES", "SINCE", "REASON"];
 
-/// Add, list and drain services; also spelled `service`
+/// Show, add, drain and retire services
+///
+/// `service` and `registry` are two names for this command.
 #[derive(Args)]
 pub struct RegistryArgs {
     #[command(subcommand)]
@@ -43,6 +49,7 @@ pub struct RegistryArgs {
 
 #[derive(Subcommand)]
 enum RegistryCommand {
+    Show(ShowArgs),
     Add(AddArgs),
     Delete(DeleteArgs),
     Register(Box<RegisterArgs>),
@@ -97,6 +104,19 @@ Examples:
         /// End the drain; an instance whose check fails stays down
         #[arg(long)]
         undo: bool,
+    },
+    /// Change the share of requests that an instance gets, until it restarts (experimental)
+    #[command(after_help = "\
+Examples:
+  folkmoot service weigh api a 10                  a tenth of the default")]
+    Weigh {
+        /// Service
+        service: String,
+        /// Instance ID
+        id: String,
+        /// New weight; 0 receives no requests
+        #[arg(value_name = "N")]
+        weight: u32,
     },
     /// Take a host's instances out of load balancing (experimental)
     ///
@@ -236,7 +256,8 @@ impl RegistryArgs {
 
         match self.command {
             RegistryCommand::Add(args) => args.run(context, &namespace).await,
-            RegistryCommand::Delete(args) => args.run(context).await,
+            RegistryCommand::Delete(args) => args.run(context, &namespace).await,
+            RegistryCommand::Show(args) => args.run(context, &namespace).await,
             RegistryCommand::Register(args) => {
                 let begin = async {
                     // A service may start before the store (R-11).
@@ -277,6 +298,11 @@ impl RegistryArgs {
             RegistryCommand::Drain { service, ids, undo } => {
                 let health = if undo { Health::Up } else { Health::Draining };
                 set_health(context, &registry.await?, &namespace, &service, &ids, health).await
+            }
+            RegistryCommand::Weigh { service, id, weight } => {
+                registry.await?.set_weight(&service, &id, weight).await?;
+                let line = format!("{id} has the weight {weight}");
+                context.printer.print(|| plain::lines([line]), || value!({ "id": id, "weight": weight }))
             }
             RegistryCommand::Maintenance { host, reason, undo } => {
                 let maintenance = HostMaintenance::of(&context.store().await?, &namespace, &host);
@@ -515,7 +541,17 @@ fn print_services(context: &Context, services: &[ServiceSummary]) -> Result<()> 
             labels(&service.zones),
         ]
     };
-    context.printer.print_list(SERVICE_TITLES, services.iter().map(row), || value!(services))
+    let cells = |service: &ServiceSummary| {
+        let [up, degraded, down] = [3, 4, 5];
+        let health = service.health;
+        let tones = [
+            (up, if health.up + health.degraded > 0 { Tone::Good } else { Tone::Bad }),
+            (degraded, Tone::Warning.when(health.degraded > 0)),
+            (down, Tone::Bad.when(health.down > 0)),
+        ];
+        toned(row(service), &tones)
+    };
+    context.printer.print_list(SERVICE_TITLES, services.iter().map(cells), || value!(services))
 }
 
 /// Returns an instance as one line of text.
@@ -542,6 +578,16 @@ fn instance_row(instance: &Instance) -> [String; 9] {
         list::time(shows_since.then_some(instance.since_ms)),
         instance.reason.clone(),
     ]
+}
+
+pub(super) fn instance_cells(instance: &Instance) -> [Cell; 9] {
+    const HEALTH: usize = 2;
+    let tone = match instance.health {
+        Health::Up => Tone::Good,
+        Health::Down => Tone::Bad,
+        Health::Starting | Health::Degraded | Health::Draining | Health::Maintenance => Tone::Warning,
+    };
+    toned(instance_row(instance), &[(HEALTH, tone)])
 }
 
 /// Returns an instance as JSON: the stored fields, and the address as one string.
@@ -584,7 +630,9 @@ async fn list(context: &Context, registry: &Registry, namespace: &str, service: 
         note("the argument is a service; -n NAMESPACE selects a namespace, and -A lists all");
     }
 
-    context.printer.print_list(INSTANCE_TITLES, instances.iter().map(instance_row), || documents(&instances))
+    context
+        .printer
+        .print_list(INSTANCE_TITLES, instances.iter().map(instance_cells), || documents(&instances))
 }
 
 async fn watch(context: &Context, registry: &Registry, service: &str) -> Result<()> {

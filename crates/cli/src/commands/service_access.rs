@@ -1,4 +1,4 @@
-//! `service add` and `service delete`: the role and the token of one service.
+//! `service add`: the role and the token of one service.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -9,7 +9,6 @@ use folkmoot_text::shell_word;
 use serde_json::json;
 
 use super::prometheus_files::{self, PrometheusFiles};
-use super::remaining::{Revocation, TOKEN_USER_PREFIX};
 use crate::client::{ConnectOptions, TlsOptions};
 use crate::context::Context;
 use crate::failure::{Failure, Result};
@@ -62,17 +61,6 @@ struct Lifetime {
 
 fn lifetime(text: &str) -> std::result::Result<Lifetime, String> {
     Ok(Lifetime { duration: values::duration(text)?, text: text.to_owned() })
-}
-
-/// Delete the role and revoke the tokens that `service add` has created
-///
-/// The service's instances lose their access at once, and their leases within 15 s. Its configuration and its other
-/// keys stay.
-#[derive(Args)]
-#[command(after_help = "Examples:\n  folkmoot service delete shop --environment prod")]
-pub struct DeleteArgs {
-    /// Service
-    service: String,
 }
 
 impl AddArgs {
@@ -209,33 +197,4 @@ fn connection_variables(
         variables.push((environment::VARIABLE, environment::name().into()));
     }
     Ok(variables)
-}
-
-impl DeleteArgs {
-    pub(super) async fn run(self, context: &Context) -> Result<()> {
-        let store = context.store().await?;
-        let access = ServiceAccess::new(&store, &self.service)?;
-        let role = access.role();
-
-        let delete = async {
-            if !access.delete().await? {
-                return Err(Failure::new(format!(
-                    "`service add` has created no such service; to remove an instance, stop its process or run \
-                     `folkmoot registry drain{} SERVICE ID`; role={role:?}",
-                    environment::flag()
-                )));
-            }
-            let text = format!("Role {role} and its credentials deleted");
-            context.printer.print(|| plain::lines([text]), || json!({ "deleted": role }))
-        };
-        let delete = Revocation::Role(&role).run(context, &store, delete);
-        match access.existing().await? {
-            Existing::Tokens { own, .. } if !own.is_empty() => {
-                let users =
-                    Vec::from_iter(own.iter().map(|token| format!("{TOKEN_USER_PREFIX}{}", token.name)));
-                Revocation::TokensOfService(&users).run(context, &store, delete).await
-            }
-            _ => delete.await,
-        }
-    }
 }

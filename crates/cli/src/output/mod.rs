@@ -13,12 +13,15 @@ use crate::conventions::conventions;
 use crate::environment;
 use crate::failure::Result;
 use crate::output::fields::Fields;
+use crate::output::list::Cell;
+use crate::output::style::{Styled, Tone};
 
 pub mod fields;
 pub mod json;
 pub mod list;
 pub mod plain;
 pub mod stderr;
+pub mod style;
 pub mod table;
 
 /// Most names that explain an empty result.
@@ -75,6 +78,12 @@ pub fn prompt(text: &str) -> io::Result<()> {
     io::stderr().write_all(text.as_bytes())
 }
 
+/// Asks the person at the terminal. Anything but yes means no.
+pub fn agrees(question: &str) -> io::Result<bool> {
+    prompt(&format!("{question} [y/N] "))?;
+    Ok(matches!(crate::input::line()?.trim().to_ascii_lowercase().as_str(), "y" | "yes"))
+}
+
 /// Writes results in the selected format.
 #[derive(Clone, Copy, Debug)]
 pub struct Printer {
@@ -107,25 +116,43 @@ impl Printer {
     }
 
     /// Returns rows as text: a table with a header, or with `-w simple` lines whose cells are separated by commas.
+    pub fn table<const N: usize>(
+        self,
+        titles: [&str; N],
+        rows: impl IntoIterator<Item = [impl Into<Cell>; N]>,
+    ) -> Styled {
+        if self.format != Some(Format::Simple) {
+            return list::draw(titles, rows, style::terminal_width());
+        }
+        let mut lines = Styled::default();
+        for row in rows {
+            lines.push_line(Tone::Plain, &list::printable(&row.map(|cell| cell.into().text).join(", ")));
+        }
+        lines
+    }
+
+    /// As [`Printer::table`], without colours.
     pub fn draw<const N: usize>(
         self,
         titles: [&str; N],
         rows: impl IntoIterator<Item = [String; N]>,
     ) -> Vec<u8> {
-        if self.format == Some(Format::Simple) {
-            return plain::lines(rows.into_iter().map(|row| list::printable(&row.join(", "))));
-        }
-        list::draw(titles, rows)
+        self.table(titles, rows).into_plain()
     }
 
     /// Writes a list of one of Folkmoot's own commands. The caller explains an empty one.
     pub fn print_list<const N: usize>(
         self,
         titles: [&str; N],
-        rows: impl IntoIterator<Item = [String; N]>,
+        rows: impl IntoIterator<Item = [impl Into<Cell>; N]>,
         json: impl FnOnce() -> Value,
     ) -> Result<()> {
-        self.print(|| self.draw(titles, rows), json)
+        self.print_styled(|| self.table(titles, rows), json)
+    }
+
+    /// Like [`Printer::print`], with colours on a terminal.
+    pub fn print_styled(self, text: impl FnOnce() -> Styled, json: impl FnOnce() -> Value) -> Result<()> {
+        if self.is_json() { self.print(Vec::new, json) } else { write_styled(text()) }
     }
 
     /// Whether a list that etcdctl also has is written with [`Printer::print_table`], instead of in a format of
@@ -141,11 +168,11 @@ impl Printer {
         rows: impl IntoIterator<Item = [String; N]>,
         if_empty: &str,
     ) -> Result<()> {
-        let table = list::draw(titles, rows);
+        let table = list::draw(titles, rows, style::terminal_width());
         if table.is_empty() {
             note(if_empty);
         }
-        write(&table)
+        write_styled(table)
     }
 
     /// Writes a response with columns as etcdctl does: separated by commas, or as a table in a frame.
@@ -190,6 +217,15 @@ impl Printer {
         let text = if self.is_json() { plain::lines([json().to_string()]) } else { plain() };
         write(&text)
     }
+}
+
+fn write_styled(text: Styled) -> Result<()> {
+    if !style::has_colours() {
+        return write(&text.into_plain());
+    }
+    let mut out = io::stdout().lock();
+    out.write_all(text.coloured().as_bytes())?;
+    Ok(out.flush()?)
 }
 
 /// Writes to standard output. Flushes, so that the reader of a pipe receives the result at once.

@@ -31,6 +31,31 @@ mod free_ports;
 
 use container::Start;
 
+/// The settings that `-h` shows.
+const COMMON_SETTINGS: [&str; 16] = [
+    "name",
+    "data-dir",
+    "cluster-file",
+    "config-file",
+    "listen-client-urls",
+    "listen-peer-urls",
+    "quota-backend-bytes",
+    "advertise-client-urls",
+    "initial-advertise-peer-urls",
+    "initial-cluster",
+    "auto-compaction-retention",
+    "backup-to",
+    "cert-file",
+    "key-file",
+    "trusted-ca-file",
+    "log-level",
+];
+const SHORT_HELP_END: &str = "\
+Examples:
+  folkmoot serve                                   on 127.0.0.1:2379
+  folkmoot serve --cluster-file cluster.yaml       after folkmoot cluster init
+
+These are the most common settings. `folkmoot serve --help` lists all.";
 const EXAMPLES: &str = "\
 Each flag is also read from the environment: --data-dir from ETCD_DATA_DIR or
 FOLKMOOT_DATA_DIR. Setting both the flag and a variable is an error.
@@ -113,7 +138,8 @@ pub fn run(words: Vec<OsString>, companion: Option<Companion>) -> Result<()> {
 
     let flags = match line::parse(words) {
         Ok(Request::Serve(flags)) => flags,
-        Ok(Request::Help) => return print_help(),
+        Ok(Request::ShortHelp) if conventions().accepts_guesses => return print_short_help(),
+        Ok(Request::Help | Request::ShortHelp) => return print_help(),
         Ok(Request::Version) => return print_version(),
         Err(failure) if failure.is_usage() => return Err(failure),
         Err(failure) => return Err(refused(failure.message())),
@@ -307,6 +333,13 @@ fn lock_memory() -> Result<()> {
 fn print_help() -> Result<()> {
     let command = Command::new("serve").bin_name(conventions().serve_command).max_term_width(110);
     ServeArgs::augment_args(command).print_help().map_err(Failure::from)
+}
+
+fn print_short_help() -> Result<()> {
+    let command = Command::new("serve").bin_name(conventions().serve_command).max_term_width(110);
+    let common = SETTINGS.iter().filter(|setting| COMMON_SETTINGS.contains(&setting.flag));
+    let command = command.about("Run a member").after_help(SHORT_HELP_END).disable_help_flag(true);
+    command.args(common.map(|setting| setting.argument())).print_help().map_err(Failure::from)
 }
 
 /// Prints the version in etcd's four-line format, because other tools parse its first line.

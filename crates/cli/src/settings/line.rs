@@ -15,6 +15,8 @@ pub enum Request {
     Serve(Vec<SettingValue>),
     /// Print the help.
     Help,
+    /// Print the help of the most common settings.
+    ShortHelp,
     /// Print the version.
     Version,
 }
@@ -47,8 +49,10 @@ pub fn parse(words: impl IntoIterator<Item = OsString>) -> Result<Request> {
             });
         };
 
-        if name == "help" || name == "h" {
-            return Ok(Request::Help);
+        match name {
+            "help" => return Ok(Request::Help),
+            "h" => return Ok(Request::ShortHelp),
+            _ => {}
         }
         if name == "version" {
             wants_version = value != Some("false");
@@ -161,7 +165,7 @@ mod tests {
 
     #[test]
     fn help_and_version_are_requested_by_flags() {
-        assert!(matches!(parsed("-h"), Ok(Request::Help)));
+        assert!(matches!(parsed("-h"), Ok(Request::ShortHelp)));
         assert!(matches!(parsed("--name a --help --frob"), Ok(Request::Help)));
         assert!(matches!(parsed("--version"), Ok(Request::Version)));
     }

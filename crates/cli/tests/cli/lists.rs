@@ -51,7 +51,8 @@ fn rows(table: &str) -> Vec<String> {
 
 /// Returns the commands at or below `path` that have no subcommands, according to the help.
 fn commands(path: &str) -> BTreeSet<String> {
-    let output = run(folkmoot(["help"]).args(path.split_whitespace()), "");
+    let words = if path.is_empty() { "--all" } else { path };
+    let output = run(folkmoot(["help"]).args(words.split_whitespace()), "");
     let help = String::from_utf8_lossy(&output.stdout);
     let Some(usage) = help.lines().find(|line| line.starts_with("Usage: ")) else { return BTreeSet::new() };
     if !usage.ends_with("<COMMAND>") {

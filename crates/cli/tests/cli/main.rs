@@ -14,6 +14,7 @@ mod problems;
 mod recipes;
 mod recovery;
 mod secured;
+mod services;
 mod start_lines;
 mod support;
 mod users;

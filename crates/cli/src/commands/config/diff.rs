@@ -12,7 +12,8 @@ use super::encryption::KeyFileArgs;
 use super::{SecretArgs, content, folder, note_missing, other_side};
 use crate::context::Context;
 use crate::failure::{Failure, Result};
-use crate::output::{list, log_warnings, plain};
+use crate::output::style::{Styled, Tone};
+use crate::output::{list, log_warnings};
 
 /// Time limit for finding a short diff. After it, the remaining lines are reported as replaced.
 const DIFF_TIME_MAX: Duration = Duration::from_secs(1);
@@ -144,8 +145,8 @@ impl DiffArgs {
         };
 
         let differences: Vec<_> = lines.iter().filter(|line| !line.starts_with(' ')).collect();
-        context.printer.print(
-            || plain::lines(names.iter().chain(&lines).map(|line| list::printable(line))),
+        context.printer.print_styled(
+            || styled(&names, &lines),
             || {
                 json!({ "path": path, "revision": revision, "same": is_same, "exists": stored.is_some(),
                     "differences": differences })
@@ -171,16 +172,31 @@ pub(super) fn print_preview(context: &Context, preview: &Preview) -> Result<()> 
 
 /// Prints the changes as a diff, each item below a `---` and a `+++` line.
 fn print(context: &Context, changes: &[ItemChange]) -> Result<()> {
-    let item = |change: &ItemChange| {
-        let name = |text: &Option<String>| if text.is_some() { &change.path } else { "/dev/null" };
-        [format!("--- {}", name(&change.before)), format!("+++ {}", name(&change.after))]
-            .into_iter()
-            .chain(lines(change))
+    let diff = || {
+        let mut diff = Styled::default();
+        for change in changes {
+            let name = |text: &Option<String>| if text.is_some() { &change.path } else { "/dev/null" };
+            let names = [format!("--- {}", name(&change.before)), format!("+++ {}", name(&change.after))];
+            diff.append(styled(&names, &lines(change)));
+        }
+        diff
     };
-    context.printer.print(
-        || plain::lines(changes.iter().flat_map(item).map(|line| list::printable(&line))),
-        || json!(changes),
-    )
+    context.printer.print_styled(diff, || json!(changes))
+}
+
+/// Colours the diff of one item by its markers.
+fn styled(names: &[String], lines: &[String]) -> Styled {
+    let mut diff = Styled::default();
+    names.iter().for_each(|name| diff.push_line(Tone::Heading, &list::printable(name)));
+    for line in lines {
+        let tone = match line.chars().next() {
+            Some('+') => Tone::Good,
+            Some('-') => Tone::Bad,
+            _ => Tone::Plain,
+        };
+        diff.push_line(tone, &list::printable(line));
+    }
+    diff
 }
 
 /// Returns the diff of one item, each line with its marker. Equal texts mean that only a masked secret has changed.

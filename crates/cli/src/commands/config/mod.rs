@@ -10,8 +10,8 @@ mod folder;
 pub mod literals;
 mod publish;
 mod read;
-mod settings;
-mod status;
+pub(super) mod settings;
+pub(super) mod status;
 mod wait;
 
 use std::io::{self};

@@ -52,7 +52,7 @@ fn shown(text: &str) -> String {
     if text.is_empty() { "\"\"".to_owned() } else { list::short(text) }
 }
 
-fn row(setting: &Setting) -> [String; 6] {
+pub(crate) fn row(setting: &Setting) -> [String; 6] {
     let default = setting.default.as_deref().map(shown);
     let published = setting.published.as_deref().map(shown);
     let marks = [(setting.is_inherited, "inherited"), (setting.is_rejected, "rejected")];

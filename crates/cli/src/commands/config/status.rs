@@ -2,12 +2,15 @@
 
 use clap::Subcommand;
 use folkmoot_client::Client;
-use folkmoot_client::recipes::config::{ReaderCounts, ReaderStatus, Release};
+use folkmoot_client::recipes::config::{ReaderCounts, ReaderState, ReaderStatus, Release, ReleaseState};
+use folkmoot_oncall::describe_rejection;
 use serde_json::json;
 
 use super::note_missing;
 use crate::context::Context;
 use crate::failure::Result;
+use crate::output::list::{Cell, toned};
+use crate::output::style::Tone;
 use crate::output::{list, log_warnings, note, note_with_environment};
 
 #[derive(Subcommand)]
@@ -46,7 +49,7 @@ impl StatusCommand {
                     note_missing(&store, "releases").await;
                 }
                 let titles = ["RELEASE", "TIME", "AUTHOR", "KIND", "STATE", "ITEMS", "MESSAGE"];
-                context.printer.print_list(titles, releases.iter().map(release_row), || json!(releases))
+                context.printer.print_list(titles, releases.iter().map(release_cells), || json!(releases))
             }
             Self::Readers { namespace } => {
                 log_warnings();
@@ -116,7 +119,7 @@ fn state(release: &Release) -> String {
     if release.reason.is_empty() {
         return state;
     }
-    let cause = list::short(&format!("{}: {}", release.rejected_by, release.reason));
+    let cause = list::short(&format!("{}: {}", release.rejected_by, describe_rejection(&release.reason)));
     format!("{state} ({cause})")
 }
 
@@ -134,9 +137,29 @@ fn release_row(release: &Release) -> [String; 7] {
     ]
 }
 
-fn reader_row(reader: &ReaderStatus) -> [String; 7] {
+pub(crate) fn release_cells(release: &Release) -> [Cell; 7] {
+    const STATE: usize = 4;
+    let tone = match release.state {
+        ReleaseState::Stable => Tone::Good,
+        ReleaseState::Failed => Tone::Bad,
+        _ => Tone::Plain,
+    };
+    toned(release_row(release), &[(STATE, tone)])
+}
+
+fn reader_row(reader: &ReaderStatus) -> [Cell; 7] {
+    const STATE: usize = 5;
+    let tone = match reader.state {
+        ReaderState::Current => Tone::Good,
+        ReaderState::Rejected => Tone::Bad,
+        _ => Tone::Warning,
+    };
+
     let ReaderStatus { id, user, process, labels, release, state, reason } = reader.clone();
     let labels: Vec<_> = labels.iter().map(|(name, value)| format!("{name}={value}")).collect();
     let state = format!("{state:?}").to_lowercase();
-    [id, user, process, labels.join(","), release.to_string(), state, reason]
+    toned(
+        [id, user, process, labels.join(","), release.to_string(), state, describe_rejection(&reason)],
+        &[(STATE, tone)],
+    )
 }
