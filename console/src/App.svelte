@@ -13,6 +13,7 @@
   import Sliders from '@lucide/svelte/icons/sliders-horizontal'
   import SunMoon from '@lucide/svelte/icons/sun-moon'
   import Users from '@lucide/svelte/icons/users'
+  import Workflow from '@lucide/svelte/icons/workflow'
   import { untrack } from 'svelte'
   import { app, drafts, link } from './lib/app.svelte'
   import { environment } from './lib/environment'
@@ -31,6 +32,7 @@
   import Keys from './pages/Keys.svelte'
   import Overview from './pages/Overview.svelte'
   import Queues from './pages/Queues.svelte'
+  import ServiceMap from './pages/ServiceMap.svelte'
   import Services from './pages/Services.svelte'
   import Timeline from './pages/Timeline.svelte'
   import Confirmation from './parts/Confirmation.svelte'
@@ -45,6 +47,7 @@
     { name: 'overview', Icon: Dashboard, Page: Overview },
     { name: 'timeline', Icon: Clock, Page: Timeline },
     { name: 'services', Icon: Boxes, Page: Services },
+    { name: 'map', Icon: Workflow, Page: ServiceMap },
     { name: 'hosts', Icon: HardDrive, Page: Hosts },
     { name: 'configuration', Icon: Sliders, Page: Configuration },
     { name: 'jobs', Icon: Calendar, Page: Jobs },

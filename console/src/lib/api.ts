@@ -136,6 +136,25 @@ export type Service = {
   versions: string[]
   zones: string[]
 }
+export type HealthCounts = Pick<Service, 'up' | 'degraded' | 'down' | 'paused'>
+/** A service with its instances, which are null if they weren't read. */
+export type ServiceNode = { service: Subject; health: HealthCounts | null }
+/** The ends of a call are positions in `services`. */
+export type ServiceMap = { services: ServiceNode[]; calls: { from: number; to: number }[]; gaps: string[] }
+export type ServiceSummary = {
+  /** The service, and all that belongs to it. */
+  subjects: Subject[]
+  problems: Problem[]
+  jobs: { name: string; state: Job }[]
+  elections: { name: string; leader: string | null }[]
+  callers: ServiceNode[]
+  callees: ServiceNode[]
+  gaps: string[]
+}
+export type HealthHistory = {
+  samples: { time_ms: number; healthy: number; draining: number; failed: number }[]
+  crashes_ms: number[]
+}
 export type Health = 'STARTING' | 'UP' | 'DEGRADED' | 'DRAINING' | 'DOWN' | 'MAINTENANCE'
 export type Host = {
   namespace: string
@@ -377,6 +396,8 @@ export type Calls = {
       until_ms?: number
       with_releases?: boolean
       selector: string | null
+      /** Further selectors. */
+      also?: string[]
       instance?: string
       only_failures?: boolean
       is_unfolded?: boolean
@@ -386,7 +407,7 @@ export type Calls = {
   'instances/get': [{ id: string }, InstanceActivity]
   'jobs/list': [{ filter: string }, States<Job>]
   'jobs/get': [{ name: string }, { state: Job | null }]
-  'jobs/change': [{ name: string; action: 'run' | 'pause' | 'resume' }, null]
+  'jobs/change': [{ name: string; action: 'run' | 'pause' | 'resume' | 'delete' }, null]
   'keys/changed': [{ prefix: Key; after: number }, number]
   'keys/list': [{ prefix: Key; from: Key | null }, { children: Key[]; next: Key | null }]
   'keys/search': [
@@ -412,6 +433,14 @@ export type Calls = {
   'queues/get': [{ name: string }, { counts: QueueCounts; oldest: Message[] }]
   'queues/message': [{ name: string; id: Key; reveal: boolean }, Message & { value: string | null }]
   'queues/change': [{ name: string; action: 'retry' | 'delete'; ids: Key[] }, null]
+  'service_page/get': [{ namespace: string; service: string }, ServiceSummary]
+  /** The `health` is null on etcd. */
+  'service_page/history': [
+    { namespace: string; service: string; hours: number; configs: string[] },
+    { health: HealthHistory | null; releases: TimelineEvent[] },
+  ]
+  'service_page/map': [object, ServiceMap]
+  'services/weigh': [{ namespace: string; service: string; id: string; weight: number }, null]
   'services/hosts': [object, { rows: Host[]; unreadable: number; is_partial: boolean }]
   'services/list': [object, Rows<Service>]
   /** Each row is an `Instance` as JSON. */

@@ -1,8 +1,8 @@
 <script lang="ts">
   import { app } from '../lib/app.svelte'
   import Instance from './services/Instance.svelte'
-  import Instances from './services/Instances.svelte'
   import List from './services/List.svelte'
+  import Service from './services/Service.svelte'
 
   const namespace = $derived(app.params.get('namespace') ?? 'default')
   const service = $derived(app.params.get('service'))
@@ -12,7 +12,7 @@
 {#if service && id}
   <Instance {namespace} {service} {id} />
 {:else if service}
-  <Instances {namespace} {service} />
+  <Service {namespace} {service} />
 {:else}
   <List />
 {/if}

@@ -3,6 +3,7 @@
   import uPlot from 'uplot'
   import 'uplot/dist/uPlot.min.css'
   import { number } from '../lib/format'
+  import { axesIn, colourIn } from '../lib/plot'
 
   type Props = { title: string; unit: string; times: number[]; series: Record<string, (number | null)[]> }
   const { title, unit, times, series }: Props = $props()
@@ -12,14 +13,7 @@
   let hovered = $state<number | null>()
 
   function mount(host: HTMLElement) {
-    // A canvas needs the colour that a variable has in the current theme.
-    const colour =
-      (name: string, alpha = 1) =>
-      () => {
-        host.style.color = `var(--${name})`
-        return getComputedStyle(host).color.replace(')', `, ${alpha})`)
-      }
-    const axis = { stroke: colour('muted'), font: `11px ${getComputedStyle(host).fontFamily}`, ticks: { show: false } }
+    const colour = colourIn(host)
     const line = { width: 1.75, points: { show: false } }
     const options: uPlot.Options = {
       width: host.clientWidth,
@@ -36,16 +30,7 @@
         },
         y: { range: (_, __, max) => [0, 1.15 * (max || 1)] },
       },
-      axes: [
-        {
-          ...axis,
-          size: 28,
-          space: 90,
-          grid: { show: false },
-          values: (_, all) => all.map((time) => new Date(1000 * time).toLocaleTimeString('en-GB')),
-        },
-        { ...axis, size: 48, grid: { stroke: colour('line'), width: 1 } },
-      ],
+      axes: axesIn(host),
       series: [
         {},
         { ...line, stroke: colour('accent'), fill: colour('accent', 0.08) },

@@ -1,7 +1,7 @@
 <!-- @component The events of a period, newest first. -->
 <script lang="ts">
   import type { Calls } from '../lib/api'
-  import { here } from '../lib/app.svelte'
+  import { app, here, link } from '../lib/app.svelte'
   import { count, number } from '../lib/format'
   import { every, Live } from '../lib/live.svelte'
   import { nameOf, pageOf, registrationOf, selectorOf } from '../lib/subjects'
@@ -10,8 +10,13 @@
   import Table from './Table.svelte'
   import Time from './Time.svelte'
 
-  type Props = { title: string; query: Calls['events/list'][0]; linkToPeriod?: (until_ms: number) => string }
-  const { title, query, linkToPeriod }: Props = $props()
+  type Props = {
+    title: string
+    query: Calls['events/list'][0]
+    linkToPeriod?: (until_ms: number) => string
+    portion?: number
+  }
+  const { title, query, linkToPeriod, portion }: Props = $props()
   const list = new Live('events/list', () => query, every(2000), { isHeavy: true })
 </script>
 
@@ -27,6 +32,7 @@
         label="Events"
         titles={['Time', 'Event', 'Subject', 'Author']}
         rows={events.toReversed()}
+        {portion}
         id={({ revision, time_ms, text }) => `${revision} ${time_ms} ${text}`}
         empty="No {query.only_failures ? 'failure' : 'event'} is recorded for this period."
       >
@@ -35,7 +41,8 @@
           <td class="wrap long">
             {#if is_bad}<span class="unseen">Bad:</span><Status tone="bad" {text} />{:else}{text}{/if}
             {#if folded}
-              {const href = $derived(here({ subject: selectorOf(subject), unfolded: 'yes' }))}
+              {const repeats = $derived({ subject: selectorOf(subject), unfolded: 'yes' })}
+              {const href = $derived(app.page === 'timeline' ? here(repeats) : link('timeline', repeats))}
               <div class="small">
                 {#if crash_loop}
                   <span class="tag bad">Crash loop</span>

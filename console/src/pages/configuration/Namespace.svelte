@@ -2,7 +2,7 @@
 <script lang="ts">
   import { untrack } from 'svelte'
   import type { Configuration, Release } from '../../lib/api'
-  import { app, call, confirm, here, mayWrite } from '../../lib/app.svelte'
+  import { app, call, confirm, here, link, mayWrite } from '../../lib/app.svelte'
   import { capital, count, sh, toKey } from '../../lib/format'
   import { Live, type Trigger } from '../../lib/live.svelte'
   import Empty from '../../parts/Empty.svelte'
@@ -10,6 +10,7 @@
   import Process from '../../parts/Process.svelte'
   import Status from '../../parts/Status.svelte'
   import Table from '../../parts/Table.svelte'
+  import Time from '../../parts/Time.svelte'
   import { audience, audienceOptions } from './audience'
   import Items from './Items.svelte'
   import { countInstances, readerTones } from './readers'
@@ -17,11 +18,13 @@
   import Settings from './Settings.svelte'
   import Values from './Values.svelte'
 
-  const { namespace, trigger }: { namespace: string; trigger: Trigger } = $props()
+  /** A summary, for the page of a service, has only the release and the settings. */
+  type Props = { namespace: string; trigger: Trigger; isSummary?: boolean }
+  const { namespace, trigger, isSummary = false }: Props = $props()
   let reveal = $state(false)
   const prefix = $derived(toKey(`config/${namespace}/`))
   // svelte-ignore state_referenced_locally (the trigger never changes)
-  const live = new Live('config/get', () => ({ namespace, reveal }), trigger)
+  const live = new Live('config/get', () => ({ namespace, reveal }), trigger, { isHeavy: isSummary })
   const mayPublish = $derived(mayWrite(`${prefix}head`))
   /** Decided once, so that a reader that starts or stops doesn't change the page. */
   let firstTab = $state<string>()
@@ -49,7 +52,7 @@
   const undo = ({ state }: Configuration) =>
     confirm({
       title: 'Roll back',
-      text: 'Readers return to the values from before the rejected change.',
+      text: 'Readers return to the values from before the last change.',
       changes: call('config/review', { namespace, action: 'undo', reveal }),
       button: 'Roll back',
       command: () => sh`folkmoot config rollback ${namespace}`,
@@ -91,10 +94,10 @@
     })
 </script>
 
-{#snippet rollBack(config: Configuration)}
+{#snippet rollBack(config: Configuration, primary = true)}
   <!-- A second rollback would publish the bad values again. -->
   {#if mayPublish && config.releases.length > 1 && config.releases[0]?.kind !== 'rollback'}
-    <button class="small primary" onclick={() => undo(config)}>Roll back</button>
+    <button class={['small', { primary }]} onclick={() => undo(config)}>Roll back</button>
   {/if}
 {/snippet}
 
@@ -141,58 +144,80 @@
         {@render rollBack(config)}
       </div>
     {/if}
-    <nav class="row" aria-label="Configuration">
-      {#each ['settings', 'items', 'values', 'releases', 'readers'] as const as name}
-        <a href={here({ tab: name })} aria-current={name === tab}>
-          {capital(name)}
-          {#if name !== 'values' && name !== 'settings'}<span class="tag">{config[name].length}</span>{/if}
-        </a>
-      {/each}
-      <span class="grow"></span>
-      <button class="quiet" disabled={!reveal && !!live.error} onclick={() => (reveal = !reveal)}>
-        {reveal ? 'Hide' : 'Show'} secrets
-      </button>
-    </nav>
-    {#if tab === 'releases'}
-      <Releases {namespace} {config} {reveal} {mayPublish} />
-    {:else if tab === 'settings'}
-      <Settings {namespace} {config} {reveal} {mayPublish} {trigger} />
-    {:else if tab === 'values'}
-      <Values {namespace} {config} {reveal} {mayPublish} {trigger} />
-    {:else if tab !== 'readers'}
-      <Items {namespace} {config} {mayPublish} />
-    {:else if readers.length}
-      <section class="card">
-        <Table
-          label="Readers"
-          titles={['Reader', 'State', 'Runs', 'Labels', 'User', 'Process', 'Reason']}
-          rows={readers.toSorted((a, b) => urgency.indexOf(a.state) - urgency.indexOf(b.state))}
-          id={({ id, user, process }) => id + user + process}
-        >
-          {#snippet cells({ id, state, release, labels, user, process, reason })}
-            <td><strong>{id}</strong></td><td><Status tone={readerTones[state]} text={capital(state)} /></td>
-            <td>
-              {#if release}<a href={here({ tab: 'releases', release })}>release {release}</a>{:else}–{/if}
-            </td>
-            <td>
-              {#each Object.entries(labels).slice(0, 20) as [name, value]}<span class="tag">{name}={value}</span>{/each}
-            </td>
-            <td>{user || '–'}</td><td class="mono"><Process text={process} /></td><td class="wrap">{reason || '–'}</td>
-          {/snippet}
-        </Table>
-      </section>
+    {#if isSummary}
+      {const newest = $derived(config.releases[0])}
+      {const current = $derived(countInstances(readers.filter(({ state }) => state === 'current')))}
+      <Settings {namespace} {config} {reveal} {mayPublish} {trigger} isSummary>
+        {#if newest}
+          <p class="muted">
+            <a href={link('configuration', { namespace, tab: 'releases' })}>Release {newest.number}</a>,
+            <Time ms={newest.time_ms} />{#if readers.length}, on {current} of {count(
+                countInstances(readers),
+                'reader',
+              )}{/if}
+          </p>
+        {/if}
+        {#if !rollout && !failed && !rejecting.length}{@render rollBack(config, false)}{/if}
+      </Settings>
     {:else}
-      <Empty
-        title="No readers"
-        text="An application reports the release that it runs, or its reason to reject one. With a login, its role needs --config-report."
-        commands={[
-          sh`folkmoot config exec ${namespace} --prefix APP_ -- ./server`,
-          `config = client.config(${JSON.stringify(namespace)}).typed(Settings)`,
-        ]}
-      />
+      {@render tabs(config)}
     {/if}
   {/snippet}
 </Loaded>
+
+{#snippet tabs(config: Configuration)}
+  {const { readers } = $derived(config)}
+  <nav class="row" aria-label="Configuration">
+    {#each ['settings', 'items', 'values', 'releases', 'readers'] as const as name}
+      <a href={here({ tab: name })} aria-current={name === tab}>
+        {capital(name)}
+        {#if name !== 'values' && name !== 'settings'}<span class="tag">{config[name].length}</span>{/if}
+      </a>
+    {/each}
+    <span class="grow"></span>
+    <button class="quiet" disabled={!reveal && !!live.error} onclick={() => (reveal = !reveal)}>
+      {reveal ? 'Hide' : 'Show'} secrets
+    </button>
+  </nav>
+  {#if tab === 'releases'}
+    <Releases {namespace} {config} {reveal} {mayPublish} />
+  {:else if tab === 'settings'}
+    <Settings {namespace} {config} {reveal} {mayPublish} {trigger} />
+  {:else if tab === 'values'}
+    <Values {namespace} {config} {reveal} {mayPublish} {trigger} />
+  {:else if tab !== 'readers'}
+    <Items {namespace} {config} {mayPublish} />
+  {:else if readers.length}
+    <section class="card">
+      <Table
+        label="Readers"
+        titles={['Reader', 'State', 'Runs', 'Labels', 'User', 'Process', 'Reason']}
+        rows={readers.toSorted((a, b) => urgency.indexOf(a.state) - urgency.indexOf(b.state))}
+        id={({ id, user, process }) => id + user + process}
+      >
+        {#snippet cells({ id, state, release, labels, user, process, reason })}
+          <td><strong>{id}</strong></td><td><Status tone={readerTones[state]} text={capital(state)} /></td>
+          <td>
+            {#if release}<a href={here({ tab: 'releases', release })}>release {release}</a>{:else}–{/if}
+          </td>
+          <td>
+            {#each Object.entries(labels).slice(0, 20) as [name, value]}<span class="tag">{name}={value}</span>{/each}
+          </td>
+          <td>{user || '–'}</td><td class="mono"><Process text={process} /></td><td class="wrap">{reason || '–'}</td>
+        {/snippet}
+      </Table>
+    </section>
+  {:else}
+    <Empty
+      title="No readers"
+      text="An application reports the release that it runs, or its reason to reject one. With a login, its role needs --config-report."
+      commands={[
+        sh`folkmoot config exec ${namespace} --prefix APP_ -- ./server`,
+        `config = client.config(${JSON.stringify(namespace)}).typed(Settings)`,
+      ]}
+    />
+  {/if}
+{/snippet}
 
 <style>
   nav {

@@ -1,23 +1,31 @@
 <!-- @component Each setting that the readers' models declare, with what is published and what they run. -->
 <script lang="ts">
+  import type { Snippet } from 'svelte'
   import type { Configuration, Setting } from '../../lib/api'
-  import { call, confirm, type Field, here, param } from '../../lib/app.svelte'
+  import { call, confirm, type Field, link, param } from '../../lib/app.svelte'
   import { count, matches, sh } from '../../lib/format'
   import { Live, type Trigger } from '../../lib/live.svelte'
   import Loaded from '../../parts/Loaded.svelte'
   import Table from '../../parts/Table.svelte'
   import { audience, audienceOptions, releaseForm } from './audience'
 
-  const {
-    namespace,
-    config,
-    reveal,
-    mayPublish,
-    trigger,
-  }: { namespace: string; config: Configuration; reveal: boolean; mayPublish: boolean; trigger: Trigger } = $props()
+  type Props = {
+    namespace: string
+    config: Configuration
+    reveal: boolean
+    mayPublish: boolean
+    trigger: Trigger
+    /** Whether it's a part of a service's page, which has a filter of its own. */
+    isSummary?: boolean
+    /** Goes into the header. */
+    children?: Snippet
+  }
+  const { namespace, config, reveal, mayPublish, trigger, isSummary = false, children: extra }: Props = $props()
   // svelte-ignore state_referenced_locally (the trigger never changes)
   const live = new Live('config/settings', () => ({ namespace, reveal }), trigger, { isHeavy: true })
-  const filter = param('filter')
+  const filter = $derived(param(isSummary ? 'setting' : 'filter'))
+
+  const SUMMARY_ROWS = 10
 
   type Form = { message: string; readers: string }
 
@@ -98,13 +106,17 @@
     <section class="card">
       <header>
         <h2>Settings</h2>
-        <input type="search" aria-label="Filter" placeholder="Filter" bind:value={filter.value} />
+        {@render extra?.()}
+        {#if !isSummary || settings.length > SUMMARY_ROWS}
+          <input type="search" aria-label="Filter" placeholder="Filter" bind:value={filter.value} />
+        {/if}
       </header>
       <Table
         label="Settings"
         titles={['Name', 'Type', 'Default', 'Published', 'Running', 'Actions']}
         rows={settings.filter((row) => matches(filter.value, row.name, row.description, row.published ?? ''))}
         id={({ name, profiles }) => `${name} ${profiles}`}
+        portion={isSummary ? SUMMARY_ROWS : undefined}
         empty={settings.length ? undefined : 'No settings yet.'}
       >
         {#snippet cells(row)}
@@ -142,13 +154,13 @@
                 <button type="button" onclick={() => reset(row)}>{row.type ? 'Reset' : 'Delete'}</button>
               {/if}
             {:else if row.is_in_profile || (row.published !== null && !row.is_inherited)}
-              <a href={here({ tab: 'values', filter: row.name })}>Show where it’s stored</a>
+              <a href={link('configuration', { namespace, tab: 'values', filter: row.name })}>Show where it’s stored</a>
             {/if}
           </td>
         {/snippet}
       </Table>
       {#if is_partial}
-        <footer>Some settings or readers are left out. The other tabs show all.</footer>
+        <footer>Some settings or readers are left out. The configuration’s other tabs show all.</footer>
       {:else if !has_model}
         <footer class="small">No running reader reports a model, so there may be more settings.</footer>
       {/if}

@@ -1,8 +1,8 @@
 <!-- @component One job: its problems, its next tick and its runs. -->
 <script lang="ts">
   import type { Subject } from '../../lib/api'
-  import { app, call, confirm, link, mayWrite } from '../../lib/app.svelte'
-  import { count, duration, number, sh, toKey, trouble } from '../../lib/format'
+  import { app, link } from '../../lib/app.svelte'
+  import { count, duration, number, trouble } from '../../lib/format'
   import { every, Live, problemsBelow } from '../../lib/live.svelte'
   import { eventsOf, prefixOf } from '../../lib/subjects'
   import Empty from '../../parts/Empty.svelte'
@@ -13,6 +13,7 @@
   import Table from '../../parts/Table.svelte'
   import Tiles from '../../parts/Tiles.svelte'
   import Time from '../../parts/Time.svelte'
+  import Buttons from './Buttons.svelte'
   import RunState from './RunState.svelte'
   import { nextTick } from './schedule'
 
@@ -25,37 +26,12 @@
   const runs = $derived(job?.runs ?? [])
   const skipped = $derived(runs.reduce((sum, run) => sum + run.skipped, 0))
   const rows = $derived(runs.flatMap((run) => [{ run, isGap: false }, ...(run.skipped ? [{ run, isGap: true }] : [])]))
-
-  const actions = {
-    run: {
-      button: 'Run now',
-      text: 'One extra run starts, also if the job is paused. It waits for a running tick.',
-      done: 'Run requested',
-    },
-    pause: { button: 'Pause', text: 'No further tick starts. A running tick continues.', done: 'Paused' },
-    resume: {
-      button: 'Resume',
-      text: 'The ticks of the pause count as missed, so by default the latest runs now.',
-      done: 'Resumed',
-    },
-  }
-  const change = (action: keyof typeof actions, name: string) =>
-    confirm({
-      ...actions[action],
-      title: `${actions[action].button}: ${name}`,
-      command: () => sh`folkmoot job ${action} ${name}`,
-      run: () => call('jobs/change', { name, action }),
-    })
 </script>
 
 <div class="row">
   <h1 class="grow"><a class="muted" href={link('jobs')}>Jobs /</a> {name}</h1>
   <a class="related" href={eventsOf(subject)}>Events</a>
-  {#if job && mayWrite(toKey(prefixOf(subject)))}
-    {const toggle = $derived(job.is_paused ? 'resume' : 'pause')}
-    <button onclick={() => change(toggle, name)}>{actions[toggle].button}</button>
-    <button disabled={!job.replicas} onclick={() => change('run', name)}>Run now</button>
-  {/if}
+  {#if job}<Buttons {name} {job} />{/if}
 </div>
 <ProblemsOf from={problems} where={(other) => other.kind === 'job' && other.name === name} />
 <Loaded from={live}>

@@ -2,23 +2,18 @@
   import type { Instance } from '../../lib/api'
   import { link, mayWrite, param } from '../../lib/app.svelte'
   import { capital, count, matches, sh, toKey } from '../../lib/format'
-  import { changes, Live, problemsBelow } from '../../lib/live.svelte'
-  import { eventsOf, prefixOf, selectorOf, service as subjectOf } from '../../lib/subjects'
+  import { changes, Live } from '../../lib/live.svelte'
+  import { prefixOf, service as subjectOf } from '../../lib/subjects'
   import Empty from '../../parts/Empty.svelte'
   import Loaded from '../../parts/Loaded.svelte'
-  import ProblemsOf from '../../parts/ProblemsOf.svelte'
   import Status from '../../parts/Status.svelte'
   import Table from '../../parts/Table.svelte'
   import Time from '../../parts/Time.svelte'
-  import { address, drain, isDrained, tones } from './instance'
+  import { address, drain, isDrained, tones, weigh } from './instance'
 
   const { namespace, service }: { namespace: string; service: string } = $props()
   const subject = $derived(subjectOf(namespace, service))
   const prefix = $derived(toKey(prefixOf(subject)))
-  const problems = problemsBelow(() => prefixOf(subject))
-  // By convention, a service reads the namespace that has its name.
-  const configs = new Live('config/list', () => ({}))
-  const config = $derived(configs.data?.names.find((name) => name === service))
   const instances = new Live(
     'services/instances',
     () => ({ namespace, service }),
@@ -27,18 +22,14 @@
   )
   const filter = param('filter')
   const all = $derived(instances.data?.rows.map((row): Instance => JSON.parse(row)) ?? [])
+  // The first portion of a long list shows what's wrong.
   const rows = $derived(
-    all.filter((one) => matches(filter.value, one.id, address(one), one.zone, one.version, one.health, ...one.tags)),
+    all
+      .toSorted((one, other) => Number(other.health === 'DOWN') - Number(one.health === 'DOWN'))
+      .filter((one) => matches(filter.value, one.id, address(one), one.zone, one.version, one.health, ...one.tags)),
   )
 </script>
 
-<div class="row">
-  <h1 class="grow"><a class="muted" href={link('services')}>Services /</a> {service}</h1>
-  <a class="related" href={link('configuration', { namespace: config })}>Configuration</a>
-  <a class="related" href={eventsOf(subject)}>Events</a>
-  <input type="search" aria-label="Filter" placeholder="Filter" bind:value={filter.value} />
-</div>
-<ProblemsOf from={problems} where={(other) => selectorOf(other) === selectorOf(subject)} />
 <Loaded from={instances}>
   {#snippet children({ is_partial })}
     {#if all.length}
@@ -46,11 +37,13 @@
         <header>
           <h2>{count(all.length, 'instance')}</h2>
           <span class="tag">{namespace}</span>
+          <input type="search" aria-label="Filter" placeholder="Filter" bind:value={filter.value} />
         </header>
         <Table
           label="Instances"
           titles={['Instance', 'Health', 'Address', 'Zone', 'Version', '>Weight', 'Checks', 'Actions']}
           {rows}
+          portion={10}
           id={({ id }) => id}
         >
           {#snippet cells(instance)}
@@ -77,6 +70,9 @@
                 </div>{:else}–{/each}
             </td>
             <td class="end">
+              {#if mayWrite(key) && !instance.node}
+                <button onclick={() => weigh(namespace, service, instance)}>Set weight</button>
+              {/if}
               {#if mayWrite(key)}<button onclick={() => drain(namespace, service, instance, all)}>
                   {isDrained(instance.health) ? 'Undrain' : 'Drain'}
                 </button>{/if}
@@ -90,7 +86,7 @@
     {:else}
       <Empty
         title="No instances"
-        text="An instance disappears when its process ends. The events of the service show how each one ended."
+        text="An instance disappears when its process ends. The events below show how each one ended."
         commands={[sh`folkmoot registry register ${service} 10.0.0.7:8080 --namespace ${namespace}`]}
       />
     {/if}

@@ -10,6 +10,7 @@
   import Status from '../../parts/Status.svelte'
   import Table from '../../parts/Table.svelte'
   import Tiles from '../../parts/Tiles.svelte'
+  import { totalOf as total } from './health'
 
   const services = new Live(
     'services/list',
@@ -34,7 +35,6 @@
     if (up + degraded === 0) return 0
     return degraded + down > 0 || problemOf(service) ? 1 : 2
   }
-  const total = ({ up, degraded, down, paused }: Service) => up + degraded + down + paused
   const all = $derived([...lost, ...(services.data?.rows ?? [])].sort((a, b) => rank(a) - rank(b)))
   const sum = (of: (service: Service) => number | boolean) =>
     number(all.reduce((sum, service) => sum + Number(of(service)), 0))
@@ -65,13 +65,13 @@
           [
             'Degraded',
             sum((one) => rank(one) === 1),
-            'services that work in part',
+            'with some unhealthy instances',
             { tone: trouble({ warn: hasRank(1) }) },
           ],
           [
             'Unavailable',
             sum((one) => rank(one) === 0),
-            'services without a working one',
+            'with no healthy instance',
             { tone: trouble({ bad: hasRank(0) }) },
           ],
         ]}

@@ -42,3 +42,19 @@ export function drain(namespace: string, service: string, { id, health }: Instan
     done: `${button}ed`,
   })
 }
+
+/** Asks for an instance's new weight, and sets it. */
+export function weigh(namespace: string, service: string, { id, weight: current }: Instance) {
+  confirm({
+    title: `Set the weight of ${id}`,
+    text: 'Instances get requests in proportion to their weights. The new weight lasts until the instance restarts.',
+    fields: { weight: { label: 'Weight', value: String(current), step: '1' } },
+    button: 'Set weight',
+    command: ({ weight }) => sh`folkmoot service weigh ${service} ${id} ${weight} --namespace ${namespace}`,
+    run({ weight }) {
+      if (!/^\d{1,9}$/.test(weight)) throw new Error('enter a whole number from 0 to 999999999')
+      return call('services/weigh', { namespace, service, id, weight: Number(weight) })
+    },
+    done: 'Weight changed',
+  })
+}

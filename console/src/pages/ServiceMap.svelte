@@ -1,0 +1,152 @@
+<!-- @component Who calls whom, coloured by health. -->
+<script lang="ts">
+  import { link, param } from '../lib/app.svelte'
+  import { count } from '../lib/format'
+  import { every, Live, problemsBelow } from '../lib/live.svelte'
+  import { nameOf, pageOf, selectorOf, worstOf } from '../lib/subjects'
+  import Empty from '../parts/Empty.svelte'
+  import Loaded from '../parts/Loaded.svelte'
+  import Status from '../parts/Status.svelte'
+  import Diagram from './map/Diagram.svelte'
+  import { around, whole } from './map/layout'
+  import { healthOf } from './services/health'
+
+  /** A larger graph takes seconds to lay out, and nobody can read it. */
+  const SERVICES_MAX = 250
+  const CALLS_MAX = 600
+  const UNCONNECTED_MAX = 200
+
+  const live = new Live('service_page/map', () => ({}), every(2000), { isHeavy: true })
+  const problems = problemsBelow(() => (live.data ? 'services/' : null))
+  const worst = $derived(worstOf(problems.data?.problems))
+  const calls = $derived(live.data?.calls ?? [])
+  const services = $derived(
+    (live.data?.services ?? []).map(({ service, health }, at) => ({
+      at,
+      service,
+      name: nameOf(service),
+      ...healthOf(health, worst.has(selectorOf(service))),
+    })),
+  )
+
+  const focus = param('focus')
+  const steps = param('steps')
+  const show = param('show')
+  const isUnhealthy = ({ tone }: { tone: string }) => tone === 'bad' || tone === 'warn'
+  /** The services in the middle of the picture; null for the whole map. */
+  const chosen = $derived.by(() => {
+    const text = focus.value.trim().toLowerCase()
+    if (!text && !show.value) return null
+    const exact = services.filter(({ name }) => name.toLowerCase() === text)
+    const named = exact.length ? exact : services.filter(({ name }) => name.toLowerCase().includes(text))
+    return named.filter((one) => !show.value || isUnhealthy(one)).map(({ at }) => at)
+  })
+  const graph = $derived(chosen ? around(calls, chosen, steps.value === '2' ? 2 : 1) : whole(calls))
+  const unconnected = $derived.by(() => {
+    const drawn = new Set(graph.services)
+    const rest = chosen ? [] : services.filter(({ at }) => !drawn.has(at))
+    return rest.sort((one, other) => Number(isUnhealthy(other)) - Number(isUnhealthy(one)))
+  })
+  const calleesOf = $derived(Map.groupBy(graph.calls, ({ from }) => from))
+</script>
+
+{#snippet box(at: number)}
+  {const one = $derived(services[at])}
+  {#if one}
+    {const callees = $derived(calleesOf.get(at)?.map(({ to }) => services[to]?.name))}
+    <a class={['box', one.tone, { chosen: chosen?.includes(at) }]} href={pageOf(one.service)} title={one.name}>
+      <strong class="clip">{one.name}</strong>
+      <span class="small"><Status tone={one.tone} text={one.text} /></span>
+      {#if callees}<span class="unseen">Calls {callees.join(', ')}</span>{/if}
+    </a>
+  {/if}
+{/snippet}
+
+<div class="row controls">
+  <h1 class="grow">Service map</h1>
+  {#if chosen}
+    <select aria-label="Neighbours" bind:value={steps.value}>
+      <option value="">Direct calls</option>
+      <option value="2">Two steps</option>
+    </select>
+  {/if}
+  <button aria-pressed={!!show.value} onclick={() => (show.value = show.value ? '' : 'unhealthy')}>
+    Only unhealthy
+  </button>
+  <input type="search" aria-label="Focus on a service" placeholder="Focus on a service" bind:value={focus.value} />
+</div>
+<Loaded from={live}>
+  {#snippet children({ gaps })}
+    {#each gaps as text}<div class="notice warn"><Status tone="warn" {text} /></div>{/each}
+    {#if graph.services.length > SERVICES_MAX || graph.calls.length > CALLS_MAX}
+      <Empty
+        title="Too much for one picture"
+        text="There are {count(graph.calls.length, 'call')} between {count(
+          graph.services.length,
+          'service',
+        )}. Focus on a service, or show only the unhealthy ones."
+      />
+    {:else if graph.services.length}
+      <section class="card" aria-label="Calls">
+        <Diagram {graph} isBroken={(at) => services[at]?.tone === 'bad'} {box} />
+        <footer class="small">
+          An arrow points from a caller to its callee. A dashed one has no healthy instance to go to.
+        </footer>
+      </section>
+    {:else if chosen}
+      <Empty
+        title="No service matches"
+        text={show.value ? 'None of these services is unhealthy.' : 'Check the name.'}
+      />
+    {:else}
+      <Empty
+        title="No calls yet"
+        text="A registered service appears here once it uses a balancer or an HTTP adapter. Without an SDK, list its callees in an attribute."
+        commands={['folkmoot registry register shop 10.0.0.7:8080 --attr folkmoot-calls=orders,search']}
+      />
+    {/if}
+    {#if unconnected.length}
+      <section class="card">
+        <header><h2>No known calls</h2></header>
+        <ul class="pad">
+          {#each unconnected.slice(0, UNCONNECTED_MAX) as { at } (at)}<li>{@render box(at)}</li>{/each}
+        </ul>
+        {#if unconnected.length > UNCONNECTED_MAX}
+          <footer><a href={link('services')}>{count(unconnected.length - UNCONNECTED_MAX, 'more service')}</a></footer>
+        {/if}
+      </section>
+    {/if}
+  {/snippet}
+</Loaded>
+
+<style>
+  .controls {
+    flex-wrap: wrap;
+  }
+  ul {
+    display: grid;
+    grid-template-columns: repeat(auto-fill, minmax(150px, 1fr));
+    grid-auto-rows: 48px;
+    gap: var(--s2);
+  }
+  .box {
+    position: relative;
+    display: grid;
+    grid-template-columns: minmax(0, 1fr);
+    align-content: center;
+    height: 100%;
+    padding: 0 var(--s3);
+    border: 1px solid color-mix(in srgb, var(--tone) 55%, var(--card));
+    border-radius: var(--radius);
+    background: color-mix(in srgb, var(--tone) 7%, var(--card));
+    color: var(--text);
+    line-height: 1.35;
+    text-decoration: none;
+    white-space: nowrap;
+  }
+  .box:hover,
+  .chosen {
+    border-color: var(--tone);
+    box-shadow: 0 0 0 1px var(--tone);
+  }
+</style>
