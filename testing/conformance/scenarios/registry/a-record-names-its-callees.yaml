@@ -12,7 +12,7 @@ steps:
   - {ctl: keys, args: {prefix: services/prod/shop/}, expect: {result: {keys: [{value: {$has: '"calls":["orders"]'}}]}}}
   - {actor: a, op: registry.balancer, args: {namespace: prod, service: shop, policy: round_robin}, save: own}
   - {actor: a, op: registry.subscribe, args: {namespace: west, service: mail}, save: mail}
-  - {ctl: keys, args: {prefix: services/prod/shop/}, eventually: {keys: [{value: {$has: '"calls":["orders","west/mail"]'}}]}}
+  - {actor: b, op: kv.get, args: {key: services/prod/shop/one}, eventually: {kvs: [{value: {$has: '"calls":["orders","west/mail"]'}}]}}
   - {actor: a, op: kv.get, args: {key: services/prod/shop/one}, save: before}
   - {actor: a, op: balancer.pick, args: {handle: lb, times: 20}}
   - {actor: a, op: kv.get, args: {key: services/prod/shop/one}, expect: {result: {kvs: [{mod_revision: $before.kvs.0.mod_revision}]}}}
