@@ -221,7 +221,7 @@ test('CF-11: one reading does not hide the error of the other', async () => {
   const config = client.config('readings')
   await config.set('size', '5000')
 
-  await assert.rejects(config.typed(z.object({ size: z.number().max(1000) })), /type: Too big/)
+  await assert.rejects(config.typed(z.object({ size: z.number().max(1000) })), /configuration: Too big/)
   await assert.rejects(config.typed(z.object({ size: z.string().min(8) })), /as a string: Too small/)
 })
 

@@ -322,10 +322,10 @@ impl ProblemKind {
                 format!("events --since 1d {}", argument(&selector))
             }
             Self::ServiceDown | Self::ServiceBelowMinimum if is_in_default_namespace => {
-                format!("registry list {name}")
+                format!("service show {name}")
             }
             Self::ServiceDown | Self::ServiceBelowMinimum => {
-                format!("registry list --namespace={} {name}", shell_word(&subject.namespace))
+                format!("service show --namespace={} {name}", shell_word(&subject.namespace))
             }
             Self::JobFailed | Self::JobRunsLong | Self::JobSkipsTicks => format!("job runs {name}"),
             Self::JobOverdue | Self::JobWithoutReplica => format!("job list {name}"),

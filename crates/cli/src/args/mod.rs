@@ -105,10 +105,8 @@ mod tests {
         for kind in ProblemKind::ALL {
             for name in ["a b", "it's \"$HOME\"; `x` \\ #", "-x", "--help", "list", "help", "é*"] {
                 let command = Problem::new(kind, Subject::service(name, name), 0, None, "").command;
-                // The short form is expanded before the arguments are parsed.
-                let words =
-                    shlex::split(&command.replace("folkmoot problems", "folkmoot problem list")).unwrap();
-                Cli::try_parse_from(&words).unwrap_or_else(|error| panic!("{command}: {error}"));
+                let words = shlex::split(&command).unwrap().into_iter().map(Into::into).collect();
+                crate::command_line::parse::<Cli>(words).unwrap_or_else(|error| panic!("{command}: {error}"));
             }
         }
     }

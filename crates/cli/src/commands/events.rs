@@ -333,7 +333,7 @@ fn print(context: &Context, event: &Event) -> Result<()> {
     context.printer.print(|| plain::lines([line(event)]), || json!(event))
 }
 
-pub(super) fn line(event: &Event) -> String {
+fn line(event: &Event) -> String {
     // etcd records no times, but its events are printed as they arrive.
     let time_ms = event.time_ms.unwrap_or_else(|| Timestamp::now().as_millisecond());
     let mark = if event.is_bad { '!' } else { ' ' };

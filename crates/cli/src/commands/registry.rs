@@ -29,7 +29,7 @@ use crate::values::duration_or_zero;
 
 const SERVICE_TITLES: [&str; 9] =
     ["NAMESPACE", "SERVICE", "INSTANCES", "UP", "DEGRADED", "DOWN", "PAUSED", "VERSIONS", "ZONES"];
-pub(super) const INSTANCE_TITLES: [&str; 9] =
+const INSTANCE_TITLES: [&str; 9] =
     ["ID", "ADDRESS", "HEALTH", "WEIGHT", "ZONE", "VERSION", "ATTRIBUTES", "SINCE", "REASON"];
 
 /// Show, add, drain and retire services
@@ -300,8 +300,12 @@ impl RegistryArgs {
                 set_health(context, &registry.await?, &namespace, &service, &ids, health).await
             }
             RegistryCommand::Weigh { service, id, weight } => {
-                registry.await?.set_weight(&service, &id, weight).await?;
-                let line = format!("{id} has the weight {weight}");
+                let registry = registry.await?;
+                registry.set_weight(&service, &id, weight).await?;
+                if !registry.resolve(&service).await?.iter().any(Instance::takes_calls) {
+                    note("Warning: no instance of this service gets requests now.");
+                }
+                let line = format!("{id} now has weight {weight}");
                 context.printer.print(|| plain::lines([line]), || value!({ "id": id, "weight": weight }))
             }
             RegistryCommand::Maintenance { host, reason, undo } => {

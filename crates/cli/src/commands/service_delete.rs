@@ -42,7 +42,6 @@ pub struct DeleteArgs {
 }
 
 /// All that the command deletes.
-#[derive(PartialEq)]
 struct Plan {
     retirement: Retirement,
     /// The role from `service add`, which stands for its credentials too.
@@ -71,7 +70,7 @@ impl DeleteArgs {
             confirm(&service)?;
             let again = Plan::read(&store, &scope, &service, deadline()).await?;
             again.check(&service)?;
-            if (&again.retirement.removals, &again.role) != (&plan.retirement.removals, &plan.role) {
+            if again.deletions() != plan.deletions() {
                 return Err(Failure::new(
                     "the service has changed since that list, so nothing was deleted; try again",
                 ));
@@ -87,7 +86,7 @@ impl DeleteArgs {
             )));
         }
         if dismissed > 0 {
-            note("It had crashed, so that problem is now dismissed.");
+            note("Its last crash stays in the history, and is dismissed as a problem.");
         }
         let line = printable(&format!("Service {} deleted", service.full_name()));
         context.printer.print(|| plain::lines([line]), document)
@@ -96,7 +95,9 @@ impl DeleteArgs {
 
 fn confirm(service: &Subject) -> Result<()> {
     if !io::stdin().is_terminal() {
-        return Err(Failure::usage("nothing was deleted, because nobody can confirm it here: add --yes"));
+        return Err(Failure::usage(
+            "nothing was deleted: there's no terminal to ask on, so add --yes to confirm",
+        ));
     }
     let question = printable(&format!("Delete {}? This can't be undone.", service.full_name()));
     if output::agrees(&question)? { Ok(()) } else { Err(Failure::new("cancelled, nothing was deleted")) }
@@ -106,7 +107,7 @@ impl Plan {
     async fn read(store: &Client, scope: &Scope, service: &Subject, deadline: Instant) -> Result<Self> {
         let mut retirement = Box::pin(Retirement::plan(store, scope, service, deadline)).await?;
         // `service add` refuses some names, so those have no role.
-        let access = ServiceAccess::new(store, &service.name).ok().filter(|_| !retirement.has_namesake);
+        let access = ServiceAccess::new(store, &service.name).ok().filter(|_| !retirement.keeps_shared);
         let Some(access) = access else { return Ok(Self { retirement, role: None }) };
 
         let role = match store.auth().roles().await {
@@ -126,8 +127,14 @@ impl Plan {
         self.retirement.removals.is_empty() && self.role.is_none()
     }
 
+    /// Returns what the command deletes, in the words of its question.
+    fn deletions(&self) -> Vec<String> {
+        let role = self.role.iter().map(|role| format!("the role {role}, with its credentials"));
+        self.retirement.removals.iter().map(ToString::to_string).chain(role).collect()
+    }
+
     fn lines(&self, service: &Subject) -> Vec<String> {
-        let Retirement { removals, callers, obstacles, remarks, .. } = &self.retirement;
+        let Retirement { callers, obstacles, remarks, .. } = &self.retirement;
         let name = service.full_name();
         let place = Some(environment::name())
             .filter(|name| !name.is_empty())
@@ -138,8 +145,7 @@ impl Plan {
             true => format!("Nothing is stored for {name}{place}."),
             false => format!("Retiring {name}{place} deletes:"),
         }];
-        lines.extend(removals.iter().map(|removal| format!("  {removal}")));
-        lines.extend(self.role.iter().map(|role| format!("  the role {role}, with its credentials")));
+        lines.extend(self.deletions().iter().map(|deletion| format!("  {deletion}")));
         lines.extend(remarks.iter().cloned());
         if !callers.is_empty() {
             let names = Vec::from_iter(callers.iter().map(|caller| caller.service.full_name()));
@@ -153,11 +159,11 @@ impl Plan {
         if self.retirement.obstacles.is_empty() {
             return Ok(());
         }
-        Err(Failure::new(format!(
-            "nothing was deleted: stop the service first, or raise --command-timeout if the search timed out; \
-             --access-only locks a running service out; service={:?}",
-            service.full_name()
-        )))
+        let advice = match self.retirement.is_incomplete {
+            true => "the search is incomplete; if it timed out, raise --command-timeout",
+            false => "the service is still running; stop it, or after a crash wait for its leases to expire",
+        };
+        Err(Failure::new(format!("nothing was deleted, because {advice}; service={:?}", service.full_name())))
     }
 
     async fn apply(&self, context: &Context, store: &Client, service: &Subject) -> Result<()> {

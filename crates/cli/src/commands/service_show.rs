@@ -15,18 +15,19 @@ use tokio::time::{Instant, timeout_at};
 
 use super::config::{settings, status::release_cells};
 use super::status::counted;
-use super::{events, job, problem, registry};
+use super::{job, problem, registry};
 use crate::context::Context;
 use crate::environment;
 use crate::failure::{Failure, Result};
 use crate::output::list::{Cell, printable, toned};
 use crate::output::style::{Styled, Tone};
-use crate::output::{Printer, note};
+use crate::output::{Printer, list, note};
 
 const EVENTS_PERIOD: Duration = Duration::from_secs(60 * 60);
 const EVENTS_MAX: usize = 10;
 /// Most instances, and most settings, in the text. Other commands list all.
 const ROWS_MAX: usize = 20;
+const HIDDEN: &str = "(hidden)";
 
 /// Show a service's problems, instances, settings, jobs, leaders, callers and recent events (experimental)
 ///
@@ -93,7 +94,7 @@ async fn read_configs(store: &Client, names: &[String]) -> Result<Vec<Configurat
                 name: name.clone(),
                 release: releases.pop(),
                 readers: ReaderCounts::of(&readers),
-                settings: listed.settings,
+                settings: listed.settings.into_iter().map(hide_if_undeclared).collect(),
             }),
             Err(error) if matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::DeadlineExceeded) => {
                 return Err(error.into());
@@ -102,6 +103,17 @@ async fn read_configs(store: &Client, names: &[String]) -> Result<Vec<Configurat
         }
     }
     Ok(configs)
+}
+
+/// Only a model or a schema says which values are secret, and a model ends with its readers.
+fn hide_if_undeclared(mut setting: Setting) -> Setting {
+    if setting.type_name.is_empty() {
+        let running = setting.running.iter_mut().map(|running| &mut running.value);
+        for value in running.chain([&mut setting.published]).flatten() {
+            HIDDEN.clone_into(value);
+        }
+    }
+    setting
 }
 
 async fn recent_events(
@@ -152,6 +164,9 @@ impl Page {
             let row = [name.clone(), leader.clone().unwrap_or_else(|| "none".to_owned())];
             toned(row, &[(1, Tone::Bad.when(leader.is_none()))])
         };
+        let event = |event: &Event| {
+            toned([list::time(event.time_ms), event.text.clone()], &[(1, Tone::Bad.when(event.is_bad))])
+        };
         let others = parts
             .recipes
             .iter()
@@ -163,13 +178,16 @@ impl Page {
         for config in &self.configs {
             text.push_section(config.text(printer));
         }
-        let job_titles = ["JOB", "SCHEDULE", "STATE", "REPLICAS", "LAST RUN", "RESULT"];
-        text.push_section(printer.table(job_titles, jobs.iter().map(job::job_row)));
+        let jobs = jobs
+            .iter()
+            .map(job::job_row)
+            .map(|[name, schedule, state, _replicas, time, result]| [name, schedule, state, time, result]);
+        text.push_section(printer.table(["JOB", "SCHEDULE", "STATE", "LAST RUN", "RESULT"], jobs));
         text.push_section(printer.table(["ELECTION", "LEADER"], elections.iter().map(election)));
         text.push_section(printer.table(["ALSO USES"], others.map(|recipe| [recipe.to_string()])));
         text.push_section(printer.table(["CALLED BY", "HEALTH"], callers.iter().map(neighbour)));
         text.push_section(printer.table(["CALLS", "HEALTH"], callees.iter().map(neighbour)));
-        text.push_section(self.events());
+        text.push_section(printer.table(["TIME", "EVENT"], self.events.iter().map(event)));
         text
     }
 
@@ -181,7 +199,15 @@ impl Page {
         line.push(Tone::Heading, &printable(&format!("{}: ", self.service.full_name())));
         line.push(health.tone, &health.text);
         line.push(Tone::Plain, ", ");
+        let callers = self.summary.callers.len();
+        if health.tone == Tone::Bad && callers > 0 {
+            line.push(Tone::Bad, &counted(callers, "caller"));
+            line.push(Tone::Plain, ", ");
+        }
         match open {
+            0 if !self.summary.parts.gaps.is_empty() => {
+                line.push_line(Tone::Plain, "no problems in what was searched")
+            }
             0 => line.push_line(Tone::Plain, "no problems"),
             count => line.push_line(Tone::Warning, &counted(count, "problem")),
         }
@@ -191,24 +217,15 @@ impl Page {
     fn instances(&self, printer: Printer) -> Styled {
         let mut instances = Vec::from_iter(&self.summary.parts.instances);
         instances.sort_by_key(|instance| instance.takes_calls());
-        let [_, titles @ ..] = registry::INSTANCE_TITLES;
-        let titles: [&str; 9] = std::array::from_fn(|at| if at == 0 { "INSTANCE" } else { titles[at - 1] });
+        let rows = instances.into_iter().take(ROWS_MAX).map(|instance| {
+            let [id, address, health, weight, _zone, version, _attributes, _since, reason] =
+                registry::instance_cells(instance);
+            [id, address, health, weight, version, reason]
+        });
 
-        let mut table =
-            printer.table(titles, instances.into_iter().take(ROWS_MAX).map(registry::instance_cells));
+        let mut table = printer.table(["INSTANCE", "ADDRESS", "HEALTH", "WEIGHT", "VERSION", "REASON"], rows);
         push_omitted(&mut table, total(self.summary.parts.health), "service list");
         table
-    }
-
-    fn events(&self) -> Styled {
-        let mut text = Styled::default();
-        if !self.events.is_empty() {
-            text.push_line(Tone::Heading, "RECENT EVENTS");
-        }
-        for event in &self.events {
-            text.push_line(Tone::Bad.when(event.is_bad), &events::line(event));
-        }
-        text
     }
 
     fn document(&self) -> Value {
@@ -240,6 +257,12 @@ impl Configuration {
         });
         let mut table = printer.table(["SETTING", "DEFAULT", "PUBLISHED", "RUNNING"], rows);
         push_omitted(&mut table, self.settings.len(), "config settings");
+        if self.settings.iter().any(|setting| setting.type_name.is_empty()) {
+            table.push_line(
+                Tone::Plain,
+                "Values without a model may be secret; `folkmoot config settings` shows them.",
+            );
+        }
         text.push_section(table);
         text
     }

@@ -46,7 +46,7 @@ fn a_service_is_shown_with_its_own_work_and_its_neighbours() {
             start_as(&server, "shop-1", "every report 1s -- false"),
             start_as(&server, "shop-1", "elect crawler a"),
         ];
-        output(&server, "config set orders rps 10");
+        output(&server, "config set orders rps s3cret");
 
         eventually("all problems", || {
             String::from_utf8_lossy(&server.run(["status"]).stdout).contains("2 problems")
@@ -66,6 +66,9 @@ fn a_service_is_shown_with_its_own_work_and_its_neighbours() {
             page.contains("ledger  no instances") && page.contains("\nrps ") && !page.contains("report"),
             "{page}"
         );
+        assert!(
+            !output(&server, "service show orders -w json").contains("s3cret") && !page.contains("s3cret")
+        );
         assert!(failure(&server.run(["service", "show", "order"]), 1).contains("service not found"));
         assert_eq!(server.run(["status"]).status.code(), Some(3));
     }
@@ -82,6 +85,9 @@ fn a_weight_lasts_while_the_instance_rewrites_its_record() {
     output(&server, "service drain api a --undo");
 
     assert_eq!(server.json(["service", "list", "api"])[0]["weight"], 7);
+    output(&server, "service weigh api a 0");
+    assert!(output(&server, "service show api").starts_with("api: 0 of 1 instance healthy"));
+    assert!(output(&server, "status").contains("0 of 1 service available"));
     assert!(failure(&server.run(["service", "weigh", "api", "b", "7"]), 1).contains("instance not found"));
 }
 
@@ -157,7 +163,7 @@ fn a_retired_service_leaves_nothing_behind_and_takes_nothing_of_another() {
     assert_eq!(keys(&server), before);
 
     output(&server, "service delete orders --yes");
-    // The Raft leader keeps notes of open problems, and removes them by itself.
+    // The Raft leader may note a problem from an earlier scan, and removes that note by itself.
     let without_open_problems =
         |keys: Vec<String>| Vec::from_iter(keys.into_iter().filter(|key| !key.contains("/.open.")));
     assert_eq!(without_open_problems(keys(&server)), without_open_problems(of_others));
@@ -197,7 +203,9 @@ fn a_service_in_another_namespace_keeps_what_it_shares() {
     output(&server, "service delete west/orders --yes");
 
     assert_eq!(keys(&server), expected);
-    for name in ["", "/", "default/", "default.nodes/a"] {
+    output(&server, "del services/default/orders/a");
+    expected.retain(|key| key != "services/default/orders/a");
+    for name in ["typo/orders", "", "/", "default/", "default.nodes/a"] {
         assert!(!server.run(["service", "delete", name, "--yes"]).status.success(), "{name}");
     }
     assert_eq!(keys(&server), expected);

@@ -8,6 +8,7 @@ use folkmoot_client::recipes::registry::{self, Health};
 use folkmoot_client::{ChangeCursor, Client, KeyChange, Keys, Pages, Result};
 use serde::Serialize;
 
+use super::health_for_callers;
 use crate::ending::{self, Ending};
 use crate::subject::Subject;
 
@@ -25,7 +26,7 @@ pub struct Sample {
     pub time_ms: i64,
     /// Up or degraded.
     pub healthy: usize,
-    /// Draining or in maintenance.
+    /// Draining, in maintenance, or without a weight.
     pub draining: usize,
     /// Down.
     pub failed: usize,
@@ -77,7 +78,7 @@ impl HealthHistory {
             Pages::new(client, keys.clone(), GetOptions { revision: start, ..GetOptions::default() });
         while let Some(page) = pages.next().await? {
             for kv in &page.kvs {
-                replay.set(&kv.key, registry::read(kv).map(|instance| instance.health));
+                replay.set(&kv.key, registry::read(kv).as_ref().map(health_for_callers));
             }
         }
         // After a compaction, nothing is known about the time before the first change that remains.
@@ -162,7 +163,7 @@ impl Replay {
             self.history.crashes_ms.push(time_ms);
         }
 
-        self.set(&change.key, after.map(|instance| instance.health));
+        self.set(&change.key, after.as_ref().map(health_for_callers));
         self.sample(time_ms);
     }
 

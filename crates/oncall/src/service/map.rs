@@ -100,7 +100,7 @@ impl Tally {
         }
 
         let (from, health) = self.entry(caller)?;
-        health.add(instance.health);
+        health.add(super::health_for_callers(&instance));
         let from = *from;
         for callee in callees(kv, &instance) {
             let to = self.entry(callee)?.0;

@@ -8,7 +8,7 @@ mod parts;
 mod retirement;
 
 use folkmoot_client::recipes::decode::{ElectionRecord, Process};
-use folkmoot_client::recipes::registry::HealthCounts;
+use folkmoot_client::recipes::registry::{Health, HealthCounts, Instance};
 use folkmoot_client::{CATALOG_PREFIX, Client, Error, JobStatus, Result};
 use futures_util::{StreamExt as _, stream};
 use serde::Serialize;
@@ -70,6 +70,14 @@ pub fn named(default_namespace: &str, text: &str) -> Result<Subject> {
     Ok(Subject::service(namespace, name))
 }
 
+/// Counts a healthy instance with the weight 0 as drained, because it gets no calls.
+fn health_for_callers(instance: &Instance) -> Health {
+    match instance.health {
+        Health::Up | Health::Degraded if !instance.takes_calls() => Health::Draining,
+        health => health,
+    }
+}
+
 impl Summary {
     /// Reads the keys in `scope` until `deadline`.
     ///
@@ -104,6 +112,12 @@ impl Summary {
         summary.callers = map.callers_of(service);
         summary.callees = map.callees_of(service);
         summary.parts.gaps.extend(map.gaps);
+        if !scope.covers("") {
+            summary
+                .parts
+                .gaps
+                .push("Settings, jobs and problems that you may not read are left out.".to_owned());
+        }
         Ok(summary)
     }
 

@@ -37,6 +37,8 @@ pub struct Parts {
     pub former: Vec<Subject>,
     /// The jobs that no service is known to own.
     pub unowned_jobs: Vec<String>,
+    /// The elections whose last leader has crashed, and that no service is known to own.
+    pub unowned_elections: Vec<String>,
     /// A sentence for each part of the store that wasn't searched.
     pub gaps: Vec<String>,
 }
@@ -110,7 +112,7 @@ impl Search<'_> {
         let ids = &mut self.instance_ids;
         let add = |kv: &KeyValue| {
             let Some(instance) = registry::read(kv) else { return Ok(()) };
-            parts.health.add(instance.health);
+            parts.health.add(super::health_for_callers(&instance));
             if ids.len() < NAMES_MAX {
                 ids.insert(Record::read(kv).map_or_else(|| instance.id.clone(), |record| record.name));
             }
@@ -158,6 +160,12 @@ impl Search<'_> {
 
         let mut undeclared_jobs = Vec::new();
         let add = |kv: &KeyValue| {
+            if let Some(name) = abandoned_election(&kv.key).filter(|name| !declarations.contains_key(*name)) {
+                return match name.strip_prefix("apps/") {
+                    None => push_within(&mut parts.unowned_elections, name.to_owned(), NAMES_MAX),
+                    Some(_) => Ok(()),
+                };
+            }
             let Some((name, kind)) = recorded_recipe(&kv.key) else { return Ok(()) };
             let recipe = Subject::new(subject_kind(kind), &name);
             let declaration =
@@ -252,6 +260,11 @@ impl Search<'_> {
         }
         Ok(())
     }
+}
+
+/// Returns the election for which this key notes that no candidate is left.
+fn abandoned_election(key: &[u8]) -> Option<&str> {
+    str::from_utf8(key).ok()?.strip_prefix(CATALOG_PREFIX)?.strip_suffix("/.open.election-without-candidate")
 }
 
 fn subject_kind(kind: RecipeKind) -> SubjectKind {

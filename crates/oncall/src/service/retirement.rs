@@ -7,6 +7,7 @@
 use std::fmt;
 
 use folkmoot_client::kv::{Compare, Is};
+use folkmoot_client::recipes::registry::DEFAULT_NAMESPACE;
 use folkmoot_client::{CATALOG_PREFIX, Client, Delete, Error, ErrorKind, Get, KeyValue, Keys, Result, Txn};
 use serde::Serialize;
 use tokio::time::Instant;
@@ -40,7 +41,7 @@ pub enum Removal {
         /// Their number.
         count: i64,
     },
-    /// The minimum, thresholds, drains and dismissals of the service and its parts.
+    /// The minimum, thresholds, drains, dismissals and index entries of the service and its parts.
     Notes {
         /// Their keys.
         keys: Vec<String>,
@@ -54,7 +55,7 @@ impl fmt::Display for Removal {
             Self::Config { name } => write!(formatter, "the configuration {name}, with all its releases"),
             Self::Keys { prefix, count: 1 } => write!(formatter, "1 key below {prefix}"),
             Self::Keys { prefix, count } => write!(formatter, "{count} keys below {prefix}"),
-            Self::Notes { .. } => formatter.write_str("its minimum, thresholds and other notes"),
+            Self::Notes { .. } => formatter.write_str("Folkmoot's own notes about it"),
         }
     }
 }
@@ -68,10 +69,12 @@ pub struct Retirement {
     pub callers: Vec<Node>,
     /// A sentence for each reason why it can't be retired yet.
     pub obstacles: Vec<String>,
+    /// Whether one of them is a search that didn't finish.
+    pub is_incomplete: bool,
     /// A sentence for each thing that stays, or that wasn't searched.
     pub remarks: Vec<String>,
-    /// Whether another registry namespace has the service too. What they share stays: all that has only their name.
-    pub has_namesake: bool,
+    /// Whether all stays that has only the service's name, because it may belong to another registry namespace.
+    pub keeps_shared: bool,
 }
 
 impl Retirement {
@@ -92,6 +95,7 @@ impl Retirement {
             plan.remarks.extend(map.gaps);
             plan.remarks.push("Keys that you may not read stay.".to_owned());
         }
+        plan.is_incomplete = !plan.obstacles.is_empty();
 
         let is_namesake = |node: &&Node| {
             let has_instances = node.health.is_some_and(|health| health != Default::default());
@@ -99,16 +103,23 @@ impl Retirement {
         };
         let shared = own_prefix(service);
         let mut prefixes = vec![service.prefix().unwrap_or_default()];
-        if let Some(namesake) = map.services.iter().find(is_namesake) {
-            plan.has_namesake = true;
-            plan.remarks.push(format!(
-                "Its configuration, its role and the keys below {shared} stay, because {} shares them.",
-                namesake.service.full_name()
-            ));
+        // Once a service has stopped, nothing reliably tells which namespace it was in. So only the plain name stands for
+        // what all namespaces share.
+        let reason = match map.services.iter().find(is_namesake) {
+            Some(namesake) => Some(format!("because {} shares them", namesake.service.full_name())),
+            None if service.namespace == DEFAULT_NAMESPACE => None,
+            None => {
+                Some(format!("because all namespaces share them; deleting {} removes them", service.name))
+            }
+        };
+        if let Some(reason) = reason {
+            plan.keeps_shared = true;
+            plan.remarks
+                .push(format!("Its configuration, its role and the keys below {shared} stay, {reason}."));
             parts.configs.clear();
             parts.recipes.retain(|recipe| !recipe.name.starts_with(&shared));
         } else {
-            prefixes.extend([format!("{CATALOG_PREFIX}{shared}"), shared]);
+            prefixes.push(shared);
         }
         // Any other configuration may be shared.
         parts.configs.retain(|name| *name == service.name);
@@ -118,7 +129,8 @@ impl Retirement {
         for prefix in prefixes.into_iter().filter(|prefix| scope.covers(prefix)) {
             plan.add_keys(client, prefix).await?;
         }
-        plan.add_notes(client, scope, &parts.subjects(service)).await?;
+        let index = (!plan.keeps_shared).then(|| format!("{CATALOG_PREFIX}{}", own_prefix(service)));
+        plan.add_notes(client, scope, &parts.subjects(service), index).await?;
         Ok(plan)
     }
 
@@ -134,9 +146,14 @@ impl Retirement {
         for name in &parts.unowned_jobs {
             if client.job_status(name).await.is_ok_and(|job| job.is_some_and(|job| job.replicas == 0)) {
                 self.remarks.push(format!(
-                    "The job {name} stays, because its owner is unknown. Nothing runs it, and `folkmoot job delete` removes it."
+                    "Nothing runs the job {name}. If it was this service's, remove it with `folkmoot job delete`."
                 ));
             }
+        }
+        for name in &parts.unowned_elections {
+            self.remarks.push(format!(
+                "The election {name} has lost its leader. If it was this service's, use `folkmoot problems dismiss`."
+            ));
         }
         Ok(())
     }
@@ -156,7 +173,7 @@ impl Retirement {
         let response = client.commit(if_unused(&prefix).and_then(count.clone()).or_else(count)).await?;
         if !response.succeeded && prefix.starts_with("services/") {
             self.obstacles.push("Instances are still registered.".to_owned());
-        } else if !response.succeeded && !prefix.starts_with(CATALOG_PREFIX) {
+        } else if !response.succeeded {
             self.obstacles.push(format!("A process still holds a key below {prefix}."));
         }
 
@@ -167,21 +184,35 @@ impl Retirement {
         Ok(())
     }
 
-    async fn add_notes(&mut self, client: &Client, scope: &Scope, subjects: &[Subject]) -> Result<()> {
+    /// Adds the notes of these subjects, and all of the index below the prefix `index`.
+    async fn add_notes(
+        &mut self,
+        client: &Client,
+        scope: &Scope,
+        subjects: &[Subject],
+        index: Option<String>,
+    ) -> Result<()> {
         let mut keys = Vec::new();
         for prefix in subjects.iter().filter_map(Subject::prefix) {
             let stem = format!("{CATALOG_PREFIX}{prefix}.");
             let add = |kv: &KeyValue| {
                 let key = kv.key_text().into_owned();
                 let name = key.strip_prefix(&stem).unwrap_or_default();
-                // Another recipe may lie below this one. The Raft leader removes its notes of open problems by itself.
-                if name.contains('/') || name.starts_with("open.") || name.starts_with("declared.") {
-                    return Ok(());
+                if name.starts_with("declared.") && kv.lease != 0 {
+                    self.obstacles
+                        .push(format!("A process still declares {}.", prefix.trim_end_matches('/')));
                 }
-                push_within(&mut keys, key, NAMES_MAX)
+                // Another recipe may lie below this one.
+                if name.contains('/') { Ok(()) } else { push_within(&mut keys, key, NAMES_MAX) }
             };
             for_each_key(client, scope, &stem, keys_only(), add).await?;
         }
+        if let Some(index) = index {
+            let add = |kv: &KeyValue| push_within(&mut keys, kv.key_text().into_owned(), NAMES_MAX);
+            for_each_key(client, scope, &index, keys_only(), add).await?;
+        }
+
+        self.obstacles.dedup();
         if !keys.is_empty() {
             self.removals.push(Removal::Notes { keys });
         }

@@ -37,7 +37,7 @@ impl SettingsArgs {
         if settings.is_empty() {
             note_missing(&store, "settings").await;
         } else if !has_model {
-            note("no running reader reports a model, so there may be more settings");
+            note("only published settings are listed, because no running reader declares others");
         }
         if is_partial {
             note("some settings or readers are left out, see `config get` and `config readers`");

@@ -236,7 +236,8 @@ impl Case<'_> {
                 .unwrap_or_else(|| format!("{} has stopped", departure.id))
         }));
         let separator = if details.is_empty() { "" } else { ": " };
-        let counts = format!("{} of {} expected instances are healthy", census.healthy, self.minimum);
+        let verb = if census.healthy == 1 { "is" } else { "are" };
+        let counts = format!("{} of {} expected instances {verb} healthy", census.healthy, self.minimum);
         let cause = format!("{counts}{separator}{}.", details.join(", "));
 
         let Moment { revision, time_ms } = self.last_fall_below(census.healthy + 1, census);

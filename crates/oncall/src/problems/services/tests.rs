@@ -304,7 +304,7 @@ fn a_shortage_keeps_its_start_while_it_deepens() {
 
     let deeper = scenario.crash("b").problems();
     assert_eq!(deeper[0].revision, first[0].revision);
-    assert!(deeper[0].cause.starts_with("1 of 3 expected instances are healthy: b crashed"), "{deeper:?}");
+    assert!(deeper[0].cause.starts_with("1 of 3 expected instances is healthy: b crashed"), "{deeper:?}");
     assert_eq!(scenario.set("d", "UP").set("e", "DEGRADED").kinds(), []);
 }
 
