@@ -36,6 +36,9 @@ test('one page shows a service with its work and its callers, and changes them',
   await ui.confirm({ Weight: '7' })
   expect(JSON.parse(await stage.run('registry list orders -w json'))).toMatchObject([{ weight: 7 }])
 
+  await expect(table('Settings')).toContainText(/rps.*hidden/s)
+  await ui.button('Show values').click()
+  await expect(table('Settings')).toContainText(/rps.*10/s)
   await ui.button('Edit').click()
   await ui.confirm({ Value: '20' })
   await expect(page.getByRole('img', { name: /Instances over time.*Releases: 2/ })).toBeVisible()
@@ -73,13 +76,15 @@ test('a map of 200 services keeps its names readable, and narrows down', async (
   await stage.members()
   await stage.fill(200, (at) => {
     const calls = [2 * at + 1, 2 * at + 2, at + 37].filter((other) => other <= 200).map((other) => `svc-${other}`)
-    const record = { Addr: 'h:1', Metadata: { attrs: { 'folkmoot-calls': calls.join() } } }
+    const record = { Addr: 'h:1', Metadata: { attrs: { 'folkmoot-calls': [...calls, 'svc-0'].join() } } }
     return [`services/default/svc-${at}/a`, JSON.stringify(record)]
   })
   const boxes = page.getByRole('region', { name: 'Calls' }).getByRole('link')
 
   await stage.open('map')
   await expect(boxes).toHaveCount(201)
+  await expect(page.getByRole('link', { name: /^svc-0/ }).first()).toContainText('199 callers')
+  await expect(boxes.filter({ hasText: /^\s*svc-200/ })).toBeInViewport()
   expect((await boxes.first().boundingBox())!.width).toBeGreaterThan(120)
 
   await ui.button('Only unhealthy').click()
@@ -87,4 +92,7 @@ test('a map of 200 services keeps its names readable, and narrows down', async (
   await ui.button('Only unhealthy').click()
   await page.getByLabel('Focus on a service').fill('svc-1')
   await expect(boxes).toHaveCount(5)
+  await page.getByLabel('Focus on a service').fill('svc-0')
+  await expect(boxes).toHaveCount(4)
+  await expect(ui.main).toContainText('Its other callers')
 })

@@ -8,13 +8,16 @@
   import Loaded from '../parts/Loaded.svelte'
   import Status from '../parts/Status.svelte'
   import Diagram from './map/Diagram.svelte'
-  import { around, whole } from './map/layout'
+  import { around, hubsOf, whole } from './map/layout'
   import { healthOf } from './services/health'
 
   /** A larger graph takes seconds to lay out, and nobody can read it. */
   const SERVICES_MAX = 250
   const CALLS_MAX = 600
-  const UNCONNECTED_MAX = 200
+  const SMALL_MAX = 30
+  const LISTED_MAX = 200
+  /** Similar names often differ at their ends, so a longer one loses its middle. */
+  const NAME_CHARS_MAX = 19
 
   const live = new Live('service_page/map', () => ({}), every(2000), { isHeavy: true })
   const problems = problemsBelow(() => (live.data ? 'services/' : null))
@@ -41,13 +44,30 @@
     const named = exact.length ? exact : services.filter(({ name }) => name.toLowerCase().includes(text))
     return named.filter((one) => !show.value || isUnhealthy(one)).map(({ at }) => at)
   })
-  const graph = $derived(chosen ? around(calls, chosen, steps.value === '2' ? 2 : 1) : whole(calls))
+  const hubs = $derived(hubsOf(calls))
+  const graph = $derived.by(() => {
+    // The call of a chosen service to a hub is still drawn.
+    const isDrawn = ({ from, to }: { from: number; to: number }) =>
+      (!hubs.callers.has(to) || chosen?.includes(from)) && (!hubs.callees.has(from) || chosen?.includes(to))
+    const drawn = calls.filter(isDrawn)
+    return chosen ? around(drawn, chosen, steps.value === '2' ? 2 : 1) : whole(drawn)
+  })
+  const start = $derived(chosen?.[0] ?? graph.services.find((at) => services[at]?.tone === 'bad') ?? graph.services[0])
+  /** A large map lists these first, because most of it is out of view. */
+  const notable = $derived.by(() => {
+    const isHub = (at: number) => hubs.callers.has(at) || hubs.callees.has(at)
+    const isLarge = !chosen && graph.services.length > SMALL_MAX
+    return services.filter((one) => (isLarge && isUnhealthy(one)) || (!chosen && isHub(one.at)))
+  })
+  /** For one chosen hub, its neighbours. Otherwise, the services without an arrow. */
   const unconnected = $derived.by(() => {
-    const drawn = new Set(graph.services)
-    const rest = chosen ? [] : services.filter(({ at }) => !drawn.has(at))
+    const drawn = new Set([...graph.services, ...notable.map(({ at }) => at)])
+    const near = chosen?.length === 1 ? around(calls, chosen, 1).services : []
+    const rest = services.filter(({ at }) => !drawn.has(at) && (!chosen || near.includes(at)))
     return rest.sort((one, other) => Number(isUnhealthy(other)) - Number(isUnhealthy(one)))
   })
-  const calleesOf = $derived(Map.groupBy(graph.calls, ({ from }) => from))
+  const calleesOf = $derived(Map.groupBy(calls, ({ from }) => from))
+  const shortened = (name: string) => (name.length > NAME_CHARS_MAX ? `${name.slice(0, 9)}…${name.slice(-9)}` : name)
 </script>
 
 {#snippet box(at: number)}
@@ -55,10 +75,28 @@
   {#if one}
     {const callees = $derived(calleesOf.get(at)?.map(({ to }) => services[to]?.name))}
     <a class={['box', one.tone, { chosen: chosen?.includes(at) }]} href={pageOf(one.service)} title={one.name}>
-      <strong class="clip">{one.name}</strong>
+      <span class="row title">
+        <strong class="clip grow">{shortened(one.name)}</strong>
+        {#if hubs.callers.has(at)}<span class="small muted">{hubs.callers.get(at)} callers</span>
+        {:else if hubs.callees.has(at)}<span class="small muted">calls {hubs.callees.get(at)}</span>{/if}
+      </span>
       <span class="small"><Status tone={one.tone} text={one.text} /></span>
       {#if callees}<span class="unseen">Calls {callees.join(', ')}</span>{/if}
     </a>
+  {/if}
+{/snippet}
+
+{#snippet grid(title: string, listed: { at: number }[])}
+  {#if listed.length}
+    <section class="card">
+      <header><h2>{title}</h2></header>
+      <ul class="pad">
+        {#each listed.slice(0, LISTED_MAX) as { at } (at)}<li>{@render box(at)}</li>{/each}
+      </ul>
+      {#if listed.length > LISTED_MAX}
+        <footer><a href={link('services')}>{count(listed.length - LISTED_MAX, 'more service')}</a></footer>
+      {/if}
+    </section>
   {/if}
 {/snippet}
 
@@ -78,6 +116,7 @@
 <Loaded from={live}>
   {#snippet children({ gaps })}
     {#each gaps as text}<div class="notice warn"><Status tone="warn" {text} /></div>{/each}
+    {@render grid('Unhealthy services, and those with too many calls to draw', notable)}
     {#if graph.services.length > SERVICES_MAX || graph.calls.length > CALLS_MAX}
       <Empty
         title="Too much for one picture"
@@ -88,34 +127,21 @@
       />
     {:else if graph.services.length}
       <section class="card" aria-label="Calls">
-        <Diagram {graph} isBroken={(at) => services[at]?.tone === 'bad'} {box} />
-        <footer class="small">
-          An arrow points from a caller to its callee. A dashed one has no healthy instance to go to.
-        </footer>
+        <Diagram {graph} {start} isBroken={(at) => services[at]?.tone === 'bad'} {box} />
       </section>
     {:else if chosen}
       <Empty
         title="No service matches"
         text={show.value ? 'None of these services is unhealthy.' : 'Check the name.'}
       />
-    {:else}
+    {:else if !calls.length}
       <Empty
         title="No calls yet"
         text="A registered service appears here once it uses a balancer or an HTTP adapter. Without an SDK, list its callees in an attribute."
         commands={['folkmoot registry register shop 10.0.0.7:8080 --attr folkmoot-calls=orders,search']}
       />
     {/if}
-    {#if unconnected.length}
-      <section class="card">
-        <header><h2>No known calls</h2></header>
-        <ul class="pad">
-          {#each unconnected.slice(0, UNCONNECTED_MAX) as { at } (at)}<li>{@render box(at)}</li>{/each}
-        </ul>
-        {#if unconnected.length > UNCONNECTED_MAX}
-          <footer><a href={link('services')}>{count(unconnected.length - UNCONNECTED_MAX, 'more service')}</a></footer>
-        {/if}
-      </section>
-    {/if}
+    {@render grid(chosen ? 'Its other callers and callees' : 'Services without arrows', unconnected)}
   {/snippet}
 </Loaded>
 
@@ -125,7 +151,7 @@
   }
   ul {
     display: grid;
-    grid-template-columns: repeat(auto-fill, minmax(150px, 1fr));
+    grid-template-columns: repeat(auto-fill, minmax(168px, 1fr));
     grid-auto-rows: 48px;
     gap: var(--s2);
   }
@@ -143,6 +169,9 @@
     line-height: 1.35;
     text-decoration: none;
     white-space: nowrap;
+  }
+  .title {
+    flex-wrap: nowrap;
   }
   .box:hover,
   .chosen {

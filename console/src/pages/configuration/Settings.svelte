@@ -26,6 +26,9 @@
   const filter = $derived(param(isSummary ? 'setting' : 'filter'))
 
   const SUMMARY_ROWS = 10
+  let showsAll = $state(false)
+  /** Only a model or a schema says which values are secret, and a model ends with its readers. */
+  const isHidden = ({ type }: Setting) => isSummary && !showsAll && !type
 
   type Form = { message: string; readers: string }
 
@@ -97,8 +100,10 @@
   }
 </script>
 
-{#snippet shown(text: string | null)}
-  {#if text === null}<span class="muted">–</span>{:else}<code>{text.slice(0, 300) || '""'}</code>{/if}
+{#snippet shown(text: string | null, row: Setting)}
+  {#if text === null}<span class="muted">–</span>{:else if isHidden(row)}<span class="muted">hidden</span>{:else}<code>
+      {text.slice(0, 300) || '""'}
+    </code>{/if}
 {/snippet}
 
 <Loaded from={live}>
@@ -107,6 +112,7 @@
       <header>
         <h2>Settings</h2>
         {@render extra?.()}
+        {#if settings.some(isHidden)}<button class="small" onclick={() => (showsAll = true)}>Show values</button>{/if}
         {#if !isSummary || settings.length > SUMMARY_ROWS}
           <input type="search" aria-label="Filter" placeholder="Filter" bind:value={filter.value} />
         {/if}
@@ -129,17 +135,17 @@
             {#if row.type}{row.type}{:else if has_model}<span class="tag warn">in no model</span>{:else}–{/if}
           </td>
           <td class="wrap">
-            {#if row.is_required}<span class="muted">required</span>{:else}{@render shown(row.default)}{/if}
+            {#if row.is_required}<span class="muted">required</span>{:else}{@render shown(row.default, row)}{/if}
           </td>
           <td class="wrap">
-            {@render shown(row.published)}
+            {@render shown(row.published, row)}
             {#if row.is_rejected}<span class="tag bad">rejected</span>{/if}
             {#if row.is_inherited}<span class="tag">inherited</span>{/if}
           </td>
           <td class="wrap">
             {#each row.running as { value, readers, is_outdated }}
               <p>
-                {#if value === null}<span class="muted">default</span>{:else}{@render shown(value)}{/if}
+                {#if value === null}<span class="muted">default</span>{:else}{@render shown(value, row)}{/if}
                 {#if row.running.length > 1}<span class="muted small">on {count(readers, 'reader')}</span>{/if}
                 {#if is_outdated}<span class="tag warn">earlier value</span>{/if}
               </p>
@@ -162,7 +168,7 @@
       {#if is_partial}
         <footer>Some settings or readers are left out. The configuration’s other tabs show all.</footer>
       {:else if !has_model}
-        <footer class="small">No running reader reports a model, so there may be more settings.</footer>
+        <footer class="small">Only published settings are listed, because no running reader declares others.</footer>
       {/if}
     </section>
   {/snippet}

@@ -1,25 +1,46 @@
 <!-- @component Services as boxes, and their calls as arrows. Pointing at a service brings out its calls. -->
 <script lang="ts">
-  import type { Snippet } from 'svelte'
+  import { type Snippet, untrack } from 'svelte'
   import { type Graph, layOut, NODE } from './layout'
 
-  type Props = { graph: Graph; isBroken: (service: number) => boolean; box: Snippet<[number]> }
-  const { graph, isBroken, box }: Props = $props()
+  type Props = {
+    graph: Graph
+    /** The service that is scrolled into view. */
+    start?: number
+    isBroken: (service: number) => boolean
+    box: Snippet<[number]>
+  }
+  const { graph, start, isBroken, box }: Props = $props()
   /** Below this, names are hard to read, so the map scrolls instead. */
   const SCALE_MIN = 0.75
+  /** The part of the window's height that the frame has for the map. */
+  const HEIGHT_SHARE = 0.7
 
   // A change of health must not move anything.
   const shape = $derived(JSON.stringify(graph))
   const layout = $derived(layOut(JSON.parse(shape)))
   let room = $state(0)
-  const scale = $derived(Math.max(SCALE_MIN, Math.min(1, room / layout.width)))
+  let windowHeight = $state(0)
+  let isFitted = $state(false)
+  const readable = $derived(Math.max(SCALE_MIN, Math.min(1, room / layout.width)))
+  const fitting = $derived(Math.min(readable, room / layout.width, (HEIGHT_SHARE * windowHeight) / layout.height))
+  const scale = $derived(isFitted ? fitting : readable)
+
+  let frame = $state<HTMLElement>()
+  $effect(() => {
+    const centre = layout.centres.get(untrack(() => start) ?? -1)
+    if (!frame || !centre) return
+    frame.scrollTo(centre.x * scale - frame.clientWidth / 2, centre.y * scale - frame.clientHeight / 2)
+  })
 
   let pointed = $state<number>()
   const isNear = ({ from, to }: { from: number; to: number }) => from === pointed || to === pointed
   const leftToRight = $derived([...layout.centres].sort(([, one], [, other]) => one.x - other.x || one.y - other.y))
 </script>
 
-<div class="frame">
+<svelte:window bind:innerHeight={windowHeight} />
+
+<div class="frame" bind:this={frame}>
   <div bind:clientWidth={room}></div>
   <div class="map" style:zoom={scale} style:width="{layout.width}px" style:height="{layout.height}px">
     <svg width={layout.width} height={layout.height} aria-hidden="true">
@@ -65,6 +86,12 @@
     </ul>
   </div>
 </div>
+<footer class="row small">
+  <span class="grow">An arrow points from a caller to its callee. A dashed one has no healthy instance to go to.</span>
+  {#if fitting < readable}
+    <button class="small" aria-pressed={isFitted} onclick={() => (isFitted = !isFitted)}>Fit to screen</button>
+  {/if}
+</footer>
 
 <style>
   .frame {

@@ -30,6 +30,18 @@ export function around(calls: Call[], starts: number[], steps: number): Graph {
   return { services: [...new Set([...starts, ...services])], calls: [...kept] }
 }
 
+/** With more callers or callees, a service's arrows would hide all others. */
+const ARROWS_MAX = 12
+
+/** Returns the numbers of callers and of callees that are too large to draw, by service. */
+export function hubsOf(calls: Call[]): Record<'callers' | 'callees', Map<number, number>> {
+  const crowded = (end: keyof Call) => {
+    const groups = [...Map.groupBy(calls, (call) => call[end])]
+    return new Map(groups.filter(([, own]) => own.length > ARROWS_MAX).map(([service, own]) => [service, own.length]))
+  }
+  return { callers: crowded('to'), callees: crowded('from') }
+}
+
 /** Returns all services that call or are called. */
 export const whole = (calls: Call[]): Graph => ({
   services: [...new Set(calls.flatMap(({ from, to }) => [from, to]))].sort((one, other) => one - other),
@@ -55,21 +67,33 @@ export function layOut({ services, calls }: Graph): Layout {
   for (const { from, to } of calls) graph.setEdge(String(from), String(to), {})
   dagre.layout(graph)
 
-  const centre = (service: number): Point => graph.node(String(service))
+  // The library's own bounds leave out some bends of the arrows.
+  const bendsOf = ({ from, to }: Call): Point[] => graph.edge(String(from), String(to)).points
+  const levels = calls.flatMap(bendsOf).map(({ y }) => y)
+  const shift = Math.max(0, MARGIN - Math.min(...levels))
+  const shifted = ({ x, y }: Point) => ({ x, y: y + shift })
+  const centre = (service: number) => shifted(graph.node(String(service)))
+
   const path = (call: Call) => {
     const [from, to] = [centre(call.from), centre(call.to)]
     // A call in a cycle may point to the left. It leaves and arrives below the middle, clear of the opposite call.
     const side = Math.sign(to.x - from.x) * (NODE.width / 2)
     const drop = side < 0 ? NODE.height / 4 : 0
-    // The first and the last of these lie on the services, and every second one in the gap between two columns.
-    const bends: Point[] = graph.edge(String(call.from), String(call.to)).points
-    const passed = bends.slice(1, -1).filter((_, at) => at % 2)
-    const across = passed.flatMap(({ x, y }) => [x - side, x + side].map((x) => ({ x, y })))
+    // The first and the last bend lie on the services, and every second one in the gap between two columns.
+    const passed = bendsOf(call)
+      .slice(1, -1)
+      .filter((_, at) => at % 2)
+    const across = passed.map(shifted).flatMap(({ x, y }) => [x - side, x + side].map((x) => ({ x, y })))
     return {
       ...call,
       d: curve([{ x: from.x + side, y: from.y + drop }, ...across, { x: to.x - side, y: to.y + drop }]),
     }
   }
   const { width = 0, height = 0 } = graph.graph()
-  return { width, height, centres: new Map(services.map((one) => [one, centre(one)])), paths: calls.map(path) }
+  return {
+    width,
+    height: shift + Math.max(height, MARGIN + Math.max(...levels)),
+    centres: new Map(services.map((one) => [one, centre(one)])),
+    paths: calls.map(path),
+  }
 }

@@ -101,9 +101,8 @@
     ]),
   )
 
-  const fewest = $derived(Math.min(...samples.map(({ healthy }) => healthy)))
   const description = $derived(
-    `Instances over time. At the worst moment, ${fewest} were healthy. Releases: ${releases.length}. Crashes: ${crashes.length}.`,
+    `Instances over time. Healthy now: ${samples.at(-1)?.healthy}. Releases: ${releases.length}. Crashes: ${crashes.length}.`,
   )
 </script>
 
@@ -118,7 +117,7 @@
       {#if releases.length}<span class="small muted"><i class="mark accent"></i>release</span>{/if}
       {#if crashes.length}<span class="small muted"><i class="mark crash bad"></i>crash</span>{/if}
       <select aria-label="Period" bind:value={() => hours, (value) => (period.value = value)}>
-        {#each PERIODS as value}<option {value}>{count(Number(value), 'hour')}</option>{/each}
+        {#each PERIODS as value}<option {value}>Up to {count(Number(value), 'hour')}</option>{/each}
       </select>
     </header>
     {#if samples.length}

@@ -41,7 +41,7 @@
   <Work {summary} />
   <div class="columns">
     <Neighbours title="Called by" rows={summary.callers} empty="No running service reports calling it." />
-    <Neighbours title="Calls" rows={summary.callees} empty="Its instances report no calls." />
+    <Neighbours title="Calls" rows={summary.callees} empty="No running instance reports a call." />
   </div>
   {#each summary.gaps as text}<Status tone="warn" {text} />{/each}
   <Events

@@ -47,7 +47,7 @@ export function drain(namespace: string, service: string, { id, health }: Instan
 export function weigh(namespace: string, service: string, { id, weight: current }: Instance) {
   confirm({
     title: `Set the weight of ${id}`,
-    text: 'Instances get requests in proportion to their weights. The new weight lasts until the instance restarts.',
+    text: 'Instances get requests in proportion to their weights, so none with 0. The new weight lasts until the instance restarts.',
     fields: { weight: { label: 'Weight', value: String(current), step: '1' } },
     button: 'Set weight',
     command: ({ weight }) => sh`folkmoot service weigh ${service} ${id} ${weight} --namespace ${namespace}`,
