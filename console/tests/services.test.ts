@@ -37,6 +37,7 @@ test('one page shows a service with its work and its callers, and changes them',
   expect(JSON.parse(await stage.run('registry list orders -w json'))).toMatchObject([{ weight: 7 }])
 
   await expect(table('Settings')).toContainText(/rps.*hidden/s)
+  await expect(ui.button('Edit')).toHaveCount(0)
   await ui.button('Show values').click()
   await expect(table('Settings')).toContainText(/rps.*10/s)
   await ui.button('Edit').click()
@@ -82,6 +83,13 @@ test('a map of 200 services keeps its names readable, and narrows down', async (
   const boxes = page.getByRole('region', { name: 'Calls' }).getByRole('link')
 
   await stage.open('map')
+  await expect(ui.main.getByRole('link')).toHaveCount(201)
+  await expect(page.getByRole('link', { name: /^svc-200/ })).toBeInViewport()
+  await page.getByRole('link', { name: /^svc-150/ }).click()
+  await expect(boxes).toHaveCount(5)
+
+  await page.goBack()
+  await ui.button('Draw all').click()
   await expect(boxes).toHaveCount(201)
   await expect(page.getByRole('link', { name: /^svc-0/ }).first()).toContainText('199 callers')
   await expect(boxes.filter({ hasText: /^\s*svc-200/ })).toBeInViewport()

@@ -14,10 +14,11 @@
   /** A larger graph takes seconds to lay out, and nobody can read it. */
   const SERVICES_MAX = 250
   const CALLS_MAX = 600
-  const SMALL_MAX = 30
+  /** Beyond this, the page begins with a list, in which you choose what to draw. */
+  const SMALL_MAX = 40
   const LISTED_MAX = 200
   /** Similar names often differ at their ends, so a longer one loses its middle. */
-  const NAME_CHARS_MAX = 19
+  const NAME_CHARS_MAX = 17
 
   const live = new Live('service_page/map', () => ({}), every(2000), { isHeavy: true })
   const problems = problemsBelow(() => (live.data ? 'services/' : null))
@@ -35,14 +36,15 @@
   const focus = param('focus')
   const steps = param('steps')
   const show = param('show')
+  const isOnlyUnhealthy = $derived(show.value === 'unhealthy')
   const isUnhealthy = ({ tone }: { tone: string }) => tone === 'bad' || tone === 'warn'
   /** The services in the middle of the picture; null for the whole map. */
   const chosen = $derived.by(() => {
     const text = focus.value.trim().toLowerCase()
-    if (!text && !show.value) return null
+    if (!text && !isOnlyUnhealthy) return null
     const exact = services.filter(({ name }) => name.toLowerCase() === text)
     const named = exact.length ? exact : services.filter(({ name }) => name.toLowerCase().includes(text))
-    return named.filter((one) => !show.value || isUnhealthy(one)).map(({ at }) => at)
+    return named.filter((one) => !isOnlyUnhealthy || isUnhealthy(one)).map(({ at }) => at)
   })
   const hubs = $derived(hubsOf(calls))
   const graph = $derived.by(() => {
@@ -53,28 +55,30 @@
     return chosen ? around(drawn, chosen, steps.value === '2' ? 2 : 1) : whole(drawn)
   })
   const start = $derived(chosen?.[0] ?? graph.services.find((at) => services[at]?.tone === 'bad') ?? graph.services[0])
-  /** A large map lists these first, because most of it is out of view. */
-  const notable = $derived.by(() => {
-    const isHub = (at: number) => hubs.callers.has(at) || hubs.callees.has(at)
-    const isLarge = !chosen && graph.services.length > SMALL_MAX
-    return services.filter((one) => (isLarge && isUnhealthy(one)) || (!chosen && isHub(one.at)))
-  })
+  const isLarge = $derived(!chosen && graph.services.length > SMALL_MAX)
+  const isListOnly = $derived(isLarge && show.value !== 'all')
+  const isHub = ({ at }: { at: number }) => hubs.callers.has(at) || hubs.callees.has(at)
+  const notable = $derived(chosen ? [] : services.filter((one) => isHub(one) || (isLarge && isUnhealthy(one))))
   /** For one chosen hub, its neighbours. Otherwise, the services without an arrow. */
   const unconnected = $derived.by(() => {
-    const drawn = new Set([...graph.services, ...notable.map(({ at }) => at)])
+    const drawn = new Set([...(isListOnly ? [] : graph.services), ...notable.map(({ at }) => at)])
     const near = chosen?.length === 1 ? around(calls, chosen, 1).services : []
     const rest = services.filter(({ at }) => !drawn.has(at) && (!chosen || near.includes(at)))
     return rest.sort((one, other) => Number(isUnhealthy(other)) - Number(isUnhealthy(one)))
   })
   const calleesOf = $derived(Map.groupBy(calls, ({ from }) => from))
-  const shortened = (name: string) => (name.length > NAME_CHARS_MAX ? `${name.slice(0, 9)}…${name.slice(-9)}` : name)
+  const shortened = (name: string) => (name.length > NAME_CHARS_MAX ? `${name.slice(0, 8)}…${name.slice(-7)}` : name)
 </script>
 
-{#snippet box(at: number)}
+{#snippet box(at: number, isFocusLink = false)}
   {const one = $derived(services[at])}
   {#if one}
     {const callees = $derived(calleesOf.get(at)?.map(({ to }) => services[to]?.name))}
-    <a class={['box', one.tone, { chosen: chosen?.includes(at) }]} href={pageOf(one.service)} title={one.name}>
+    <a
+      class={['box', one.tone, { chosen: chosen?.includes(at) }]}
+      href={isFocusLink ? link('map', { focus: one.name }) : pageOf(one.service)}
+      title={one.name}
+    >
       <span class="row title">
         <strong class="clip grow">{shortened(one.name)}</strong>
         {#if hubs.callers.has(at)}<span class="small muted">{hubs.callers.get(at)} callers</span>
@@ -91,7 +95,9 @@
     <section class="card">
       <header><h2>{title}</h2></header>
       <ul class="pad">
-        {#each listed.slice(0, LISTED_MAX) as { at } (at)}<li>{@render box(at)}</li>{/each}
+        {#each listed.slice(0, LISTED_MAX) as { at } (at)}<li>
+            {@render box(at, isLarge || !!chosen || isHub({ at }))}
+          </li>{/each}
       </ul>
       {#if listed.length > LISTED_MAX}
         <footer><a href={link('services')}>{count(listed.length - LISTED_MAX, 'more service')}</a></footer>
@@ -102,13 +108,15 @@
 
 <div class="row controls">
   <h1 class="grow">Service map</h1>
-  {#if chosen}
+  {#if isLarge}
+    <button aria-pressed={!isListOnly} onclick={() => (show.value = isListOnly ? 'all' : '')}>Draw all</button>
+  {:else if chosen}
     <select aria-label="Neighbours" bind:value={steps.value}>
       <option value="">Direct calls</option>
       <option value="2">Two steps</option>
     </select>
   {/if}
-  <button aria-pressed={!!show.value} onclick={() => (show.value = show.value ? '' : 'unhealthy')}>
+  <button aria-pressed={isOnlyUnhealthy} onclick={() => (show.value = isOnlyUnhealthy ? '' : 'unhealthy')}>
     Only unhealthy
   </button>
   <input type="search" aria-label="Focus on a service" placeholder="Focus on a service" bind:value={focus.value} />
@@ -116,8 +124,11 @@
 <Loaded from={live}>
   {#snippet children({ gaps })}
     {#each gaps as text}<div class="notice warn"><Status tone="warn" {text} /></div>{/each}
-    {@render grid('Unhealthy services, and those with too many calls to draw', notable)}
-    {#if graph.services.length > SERVICES_MAX || graph.calls.length > CALLS_MAX}
+    {#if isListOnly}<p class="muted">Choose one of these {services.length} services to see its calls.</p>{/if}
+    {@render grid(isLarge ? 'Unhealthy, or with many calls' : 'Too many calls to draw', notable)}
+    {#if isListOnly}
+      <!-- The list below has all other services. -->
+    {:else if graph.services.length > SERVICES_MAX || graph.calls.length > CALLS_MAX}
       <Empty
         title="Too much for one picture"
         text="There are {count(graph.calls.length, 'call')} between {count(
@@ -132,7 +143,7 @@
     {:else if chosen}
       <Empty
         title="No service matches"
-        text={show.value ? 'None of these services is unhealthy.' : 'Check the name.'}
+        text={isOnlyUnhealthy ? 'None of these services is unhealthy.' : 'Check the name.'}
       />
     {:else if !calls.length}
       <Empty
@@ -141,7 +152,7 @@
         commands={['folkmoot registry register shop 10.0.0.7:8080 --attr folkmoot-calls=orders,search']}
       />
     {/if}
-    {@render grid(chosen ? 'Its other callers and callees' : 'Services without arrows', unconnected)}
+    {@render grid(chosen ? 'Its other callers and callees' : 'Other services', unconnected)}
   {/snippet}
 </Loaded>
 

@@ -154,7 +154,9 @@
             {/each}
           </td>
           <td class="end">
-            {#if mayPublish && isEditable(row)}
+            {#if isHidden(row)}
+              <!-- The form would show the value. -->
+            {:else if mayPublish && isEditable(row)}
               <button type="button" onclick={() => edit(row)}>Edit</button>
               {#if row.published !== null && !row.is_inherited && !row.is_required}
                 <button type="button" onclick={() => reset(row)}>{row.type ? 'Reset' : 'Delete'}</button>

@@ -14,7 +14,7 @@
   /** Below this, names are hard to read, so the map scrolls instead. */
   const SCALE_MIN = 0.75
   /** The part of the window's height that the frame has for the map. */
-  const HEIGHT_SHARE = 0.7
+  const HEIGHT_SHARE = 0.6
 
   // A change of health must not move anything.
   const shape = $derived(JSON.stringify(graph))
@@ -95,7 +95,7 @@
 
 <style>
   .frame {
-    max-height: 80vh;
+    max-height: 68vh;
     padding: var(--s5) var(--s4);
     overflow: auto;
   }

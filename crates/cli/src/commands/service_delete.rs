@@ -3,6 +3,7 @@
 use std::io::{self, IsTerminal as _};
 
 use clap::Args;
+use folkmoot_client::recipes::registry::DEFAULT_NAMESPACE;
 use folkmoot_client::service_access::{Existing, ServiceAccess};
 use folkmoot_client::{Client, ErrorKind};
 use folkmoot_oncall::service::{self, Retirement};
@@ -20,7 +21,7 @@ use crate::output::{self, note, plain};
 /// Retire a service: delete its configuration, jobs, keys, role and tokens
 ///
 /// Lists what belongs to the service and who still calls it, and asks before it deletes anything. Stop the
-/// service's instances first. If the command is interrupted, run it again.
+/// service's instances first, in all registry namespaces. If the command is interrupted, run it again.
 #[derive(Args)]
 #[command(after_help = "\
 Examples:
@@ -51,6 +52,13 @@ struct Plan {
 impl DeleteArgs {
     pub(super) async fn run(self, context: &Context, namespace: &str) -> Result<()> {
         let service = service::named(namespace, &self.service)?;
+        if service.namespace != DEFAULT_NAMESPACE {
+            return Err(Failure::usage(format!(
+                "name no namespace: all share a service's role, configuration and keys, so it's deleted from all at once; \
+                 service={:?}",
+                service.name
+            )));
+        }
         let store = context.store().await?;
         if self.access_only {
             return delete_only_access(context, &store, &service.name).await;
@@ -78,7 +86,7 @@ impl DeleteArgs {
         }
 
         plan.apply(context, &store, &service).await?;
-        let dismissed = Box::pin(Retirement::dismiss_losses(&store, &scope, &service, deadline())).await?;
+        let dismissed = Box::pin(plan.retirement.dismiss_losses(&store, &scope, deadline())).await?;
         if plan.is_empty() && dismissed == 0 {
             return Err(Failure::new(format!(
                 "nothing to delete, check the name; service={:?}",
@@ -105,10 +113,10 @@ fn confirm(service: &Subject) -> Result<()> {
 
 impl Plan {
     async fn read(store: &Client, scope: &Scope, service: &Subject, deadline: Instant) -> Result<Self> {
-        let mut retirement = Box::pin(Retirement::plan(store, scope, service, deadline)).await?;
+        let mut retirement = Box::pin(Retirement::plan(store, scope, &service.name, deadline)).await?;
         // `service add` refuses some names, so those have no role.
-        let access = ServiceAccess::new(store, &service.name).ok().filter(|_| !retirement.keeps_shared);
-        let Some(access) = access else { return Ok(Self { retirement, role: None }) };
+        let access = ServiceAccess::new(store, &service.name);
+        let Ok(access) = access else { return Ok(Self { retirement, role: None }) };
 
         let role = match store.auth().roles().await {
             Ok(roles) => roles.into_iter().find(|role| *role == access.role()),
@@ -161,7 +169,7 @@ impl Plan {
         }
         let advice = match self.retirement.is_incomplete {
             true => "the search is incomplete; if it timed out, raise --command-timeout",
-            false => "the service is still running; stop it, or after a crash wait for its leases to expire",
+            false => "a process still uses it; stop that, or after a crash wait for its leases to expire",
         };
         Err(Failure::new(format!("nothing was deleted, because {advice}; service={:?}", service.full_name())))
     }

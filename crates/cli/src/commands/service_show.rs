@@ -66,7 +66,7 @@ impl ShowArgs {
 
         let summary = Box::pin(Summary::read(&store, &scope, &service, deadline())).await?;
         summary.parts.gaps.iter().for_each(|gap| note(gap));
-        let subjects = summary.parts.subjects(&service);
+        let subjects = summary.parts.subjects(std::slice::from_ref(&service));
         let (configs, events) = tokio::try_join!(
             Box::pin(read_configs(&store, &summary.parts.configs)),
             Box::pin(recent_events(&store, &scope, &subjects, deadline())),

@@ -187,26 +187,48 @@ fn a_service_that_crashed_is_no_problem_once_it_is_retired() {
 }
 
 #[test]
-fn a_service_in_another_namespace_keeps_what_it_shares() {
+fn a_service_is_retired_by_its_name_and_only_when_it_runs_in_no_namespace() {
+    let server = Server::start();
+    for line in ["service add orders", "config set orders rps 10", "put apps/orders/cursor 7"] {
+        output(&server, line);
+    }
+    let mut instance = start_as(&server, "a", "registry register orders h:1 --namespace west --drain 1ms");
+    instance.lines().next();
+    let before = keys(&server);
+
+    assert!(refused(&server, "service delete orders --yes", 1).contains("still registered as west/orders"));
+    for name in ["west/orders", "typo/orders", "", "/", "default/", "default.nodes/a"] {
+        for flag in ["--yes", "--access-only"] {
+            refused(&server, &format!("service delete {name} {flag}"), 2);
+        }
+    }
+    assert_eq!(keys(&server), before);
+    assert!(output(&server, "role list").contains("service/orders"));
+
+    instance.signal(rustix::process::Signal::TERM);
+    instance.wait();
+    output(&server, "service expect orders --namespace west --min 1");
+    output(&server, "service delete orders --yes");
+    assert!(keys(&server).iter().all(|key| key.contains("/.open.")), "{:?}", keys(&server));
+}
+
+#[test]
+fn a_user_who_cannot_see_all_namespaces_retires_nothing() {
     let server = Server::start();
     for line in [
-        r#"put services/default/orders/a {"Addr":"h:1"}"#,
-        r#"put services/west/orders/a {"Addr":"h:2"}"#,
         "config set orders rps 10",
-        "put apps/orders/cursor 7",
+        "role add ops",
+        "role permit ops --register default --publish orders",
+        "user add kim:kim",
+        "user grant-role kim ops",
+        "user add root:root",
+        "auth enable",
     ] {
         output(&server, line);
     }
-    let mut expected = keys(&server);
-    expected.retain(|key| key != "services/west/orders/a");
 
-    output(&server, "service delete west/orders --yes");
+    let refusal = refused(&server, "service delete orders --yes --user kim:kim", 1);
 
-    assert_eq!(keys(&server), expected);
-    output(&server, "del services/default/orders/a");
-    expected.retain(|key| key != "services/default/orders/a");
-    for name in ["typo/orders", "", "/", "default/", "default.nodes/a"] {
-        assert!(!server.run(["service", "delete", name, "--yes"]).status.success(), "{name}");
-    }
-    assert_eq!(keys(&server), expected);
+    assert!(refusal.contains("read all of services/"), "{refusal}");
+    assert_eq!(output(&server, "config get orders rps --user kim:kim").trim(), "10");
 }

@@ -41,7 +41,7 @@ pub async fn get(caller: &Caller, Get { namespace, service, readable }: Get) -> 
         jobs.into_iter().map(|(name, job)| json!({ "name": name, "state": jobs::describe(job) })),
     );
     Ok(json!({
-        "subjects": parts.subjects(&service), "problems": problems, "jobs": jobs, "elections": elections,
+        "subjects": parts.subjects(&[service]), "problems": problems, "jobs": jobs, "elections": elections,
         "callers": callers, "callees": callees, "gaps": parts.gaps,
     }))
 }

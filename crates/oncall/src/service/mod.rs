@@ -87,7 +87,7 @@ impl Summary {
         let own = async {
             let mut parts = Parts::find(client, scope, service, deadline).await?;
             let (mut jobs, mut elections) = (Vec::new(), Vec::new());
-            let subjects = parts.subjects(service);
+            let subjects = parts.subjects(std::slice::from_ref(service));
             let (problems, of_jobs, of_elections) = tokio::try_join!(
                 Box::pin(problems_of(client, scope, &subjects, deadline)),
                 attempt("Jobs", deadline, read_jobs(client, parts.names(SubjectKind::Job), &mut jobs)),

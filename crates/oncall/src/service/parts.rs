@@ -1,7 +1,7 @@
 //! Finds what belongs to a service (decision 103).
 //!
-//! A recipe belongs to it if its name begins with `apps/SERVICE/`, or if the service's lifecycle has declared it. One that
-//! nobody has declared counts as the service's while one of its instances leads it, or was the last to run it.
+//! A recipe below `apps/SERVICE/` belongs to that service. Any other belongs to the service whose lifecycle has declared it.
+//! One that nobody has declared counts as the service's while one of its instances leads it, or was the last to run it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,6 +16,7 @@ use crate::scope::Scope;
 use crate::search::{NAMES_MAX, attempt, for_each_key, keys_only, namespaces_with_readers, push_within};
 use crate::subject::{Subject, SubjectKind};
 
+const APPS: &str = "apps/";
 /// Most instances whose records are kept. The others are only counted.
 const INSTANCES_MAX: usize = 200;
 /// Most recipes of one service.
@@ -44,8 +45,8 @@ pub struct Parts {
 }
 
 /// Returns the prefix below which a service keeps its own keys.
-pub(super) fn own_prefix(service: &Subject) -> String {
-    format!("apps/{}/", service.name)
+pub(super) fn own_prefix(service: &str) -> String {
+    format!("{APPS}{service}/")
 }
 
 impl Parts {
@@ -54,8 +55,27 @@ impl Parts {
     /// # Errors
     /// Fails only if the store is unreachable, or rejects the login.
     pub async fn find(client: &Client, scope: &Scope, service: &Subject, deadline: Instant) -> Result<Self> {
+        let namespace = Some(service.namespace.as_str());
+        Self::search(
+            Search { client, scope, namespace, name: &service.name, instance_ids: BTreeSet::new() },
+            deadline,
+        )
+        .await
+    }
+
+    /// Finds what the name owns, in whichever registry namespace the service has run. Reads no instance.
+    pub(super) async fn owned_by(
+        client: &Client,
+        scope: &Scope,
+        name: &str,
+        deadline: Instant,
+    ) -> Result<Self> {
+        Self::search(Search { client, scope, namespace: None, name, instance_ids: BTreeSet::new() }, deadline)
+            .await
+    }
+
+    async fn search(mut search: Search<'_>, deadline: Instant) -> Result<Self> {
         let mut parts = Self::default();
-        let mut search = Search { client, scope, service, instance_ids: BTreeSet::new() };
         let gap = attempt("Instances", deadline, search.instances(&mut parts)).await?;
 
         let mut configs = Vec::new();
@@ -69,11 +89,11 @@ impl Parts {
         Ok(parts)
     }
 
-    /// Returns the service and all that belongs to it.
-    pub fn subjects(&self, service: &Subject) -> Vec<Subject> {
+    /// Returns these services, followed by the parts.
+    pub fn subjects(&self, services: &[Subject]) -> Vec<Subject> {
         let configs = self.configs.iter().map(|name| Subject::new(SubjectKind::Config, name));
         let recipes = self.recipes.iter().chain(&self.former).cloned();
-        [service.clone()].into_iter().chain(configs).chain(recipes).collect()
+        services.iter().cloned().chain(configs).chain(recipes).collect()
     }
 
     /// Returns the names of its recipes of one kind.
@@ -93,7 +113,8 @@ struct Declaration {
 struct Search<'a> {
     client: &'a Client,
     scope: &'a Scope,
-    service: &'a Subject,
+    namespace: Option<&'a str>,
+    name: &'a str,
     /// The ids under which the service's processes lead, run jobs and report.
     instance_ids: BTreeSet<String>,
 }
@@ -108,7 +129,8 @@ impl Search<'_> {
     }
 
     async fn instances(&mut self, parts: &mut Parts) -> Result<()> {
-        let prefix = self.service.prefix().unwrap_or_default();
+        let Some(namespace) = self.namespace else { return Ok(()) };
+        let prefix = Subject::service(namespace, self.name).prefix().unwrap_or_default();
         let ids = &mut self.instance_ids;
         let add = |kv: &KeyValue| {
             let Some(instance) = registry::read(kv) else { return Ok(()) };
@@ -125,10 +147,10 @@ impl Search<'_> {
     }
 
     async fn configs(&self, found: &mut Vec<String>) -> Result<()> {
-        let name = &self.service.name;
+        let name = self.name;
         let may_read = |name: &str| self.may_read(&Subject::new(SubjectKind::Config, name));
         if may_read(name) && self.client.config(name).is_in_use().await? {
-            found.push(name.clone());
+            found.push(name.to_owned());
             return Ok(());
         }
         if self.instance_ids.is_empty() {
@@ -156,12 +178,12 @@ impl Search<'_> {
 
     async fn recipes(&self, parts: &mut Parts) -> Result<()> {
         let mut declarations = self.declarations().await?;
-        let own_prefix = own_prefix(self.service);
+        let own_prefix = own_prefix(self.name);
 
         let mut undeclared_jobs = Vec::new();
         let add = |kv: &KeyValue| {
             if let Some(name) = abandoned_election(&kv.key).filter(|name| !declarations.contains_key(*name)) {
-                return match name.strip_prefix("apps/") {
+                return match name.strip_prefix(APPS) {
                     None => push_within(&mut parts.unowned_elections, name.to_owned(), NAMES_MAX),
                     Some(_) => Ok(()),
                 };
@@ -175,22 +197,22 @@ impl Search<'_> {
                     ElectionRecord::parse(&kv.value).process.filter(|_| kind == RecipeKind::Election);
                 leader.is_some_and(|leader| self.instance_ids.contains(&leader.instance))
             };
-            match declaration.map(|declaration| declaration.is_own) {
-                _ if !self.may_read(&recipe) => Ok(()),
-                Some(false) => Ok(()),
-                None if name.starts_with("apps/") && !name.starts_with(&own_prefix) => Ok(()),
-                None if kind == RecipeKind::Job && !name.starts_with(&own_prefix) => {
-                    push_within(&mut undeclared_jobs, name, NAMES_MAX)
-                }
-                None if !name.starts_with(&own_prefix) && !is_led() => Ok(()),
-                _ => push_within(&mut parts.recipes, recipe, RECIPES_MAX),
-            }
+            let is_own = match declaration {
+                _ if !self.may_read(&recipe) => false,
+                _ if name.starts_with(APPS) => name.starts_with(&own_prefix),
+                Some(declaration) => declaration.is_own,
+                None if kind == RecipeKind::Job => return push_within(&mut undeclared_jobs, name, NAMES_MAX),
+                None => is_led(),
+            };
+            if is_own { push_within(&mut parts.recipes, recipe, RECIPES_MAX) } else { Ok(()) }
         };
         for_each_key(self.client, self.scope, CATALOG_PREFIX, GetOptions::default(), add).await?;
 
         // A job always has a record, and an election only while it has a leader.
         declarations.retain(|name, declaration| {
-            declaration.is_own && !parts.recipes.iter().any(|recipe| recipe.name == *name)
+            let is_own =
+                if name.starts_with(APPS) { name.starts_with(&own_prefix) } else { declaration.is_own };
+            is_own && !parts.recipes.iter().any(|recipe| recipe.name == *name)
         });
         for (name, declaration) in declarations {
             let list = if declaration.ended.is_none() { &mut parts.recipes } else { &mut parts.former };
@@ -206,7 +228,7 @@ impl Search<'_> {
     async fn declarations(&self) -> Result<BTreeMap<String, Declaration>> {
         let mut found = BTreeMap::<String, Declaration>::new();
         let mut add = |key: &[u8], ended: Option<i64>| {
-            let Some((name, is_own)) = declared_by(key, &self.service.namespace, &self.service.name) else {
+            let Some((name, is_own)) = declared_by(key, self.namespace, self.name) else {
                 return;
             };
             let is_newer = |last: &Declaration| ended.unwrap_or(i64::MAX) > last.ended.unwrap_or(i64::MAX);

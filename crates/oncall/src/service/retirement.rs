@@ -1,9 +1,12 @@
 //! Removes what a stopped service has left in the store.
 //!
+//! A service is retired by its name, in all registry namespaces at once, because they share its configuration and keys.
+//!
 //! Invariants:
 //! - Nothing is removed while a process uses any of it, or while the search is incomplete.
 //! - Each removal is atomic and checks again that its keys are unused. After an interruption, a new plan has the rest.
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use folkmoot_client::kv::{Compare, Is};
@@ -19,6 +22,8 @@ use crate::problems::ProblemKind;
 use crate::scope::Scope;
 use crate::search::{NAMES_MAX, for_each_key, keys_only, push_within};
 use crate::subject::{Subject, SubjectKind};
+
+const SERVICES: &str = "services/";
 
 /// One thing that retiring a service deletes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -73,8 +78,9 @@ pub struct Retirement {
     pub is_incomplete: bool,
     /// A sentence for each thing that stays, or that wasn't searched.
     pub remarks: Vec<String>,
-    /// Whether all stays that has only the service's name, because it may belong to another registry namespace.
-    pub keeps_shared: bool,
+    /// The service in each namespace, and its parts.
+    #[serde(skip)]
+    subjects: Vec<Subject>,
 }
 
 impl Retirement {
@@ -82,56 +88,43 @@ impl Retirement {
     ///
     /// # Errors
     /// A request fails.
-    pub async fn plan(client: &Client, scope: &Scope, service: &Subject, deadline: Instant) -> Result<Self> {
-        let (mut parts, map) = tokio::try_join!(
-            Parts::find(client, scope, service, deadline),
-            ServiceMap::read(client, scope, deadline)
+    pub async fn plan(client: &Client, scope: &Scope, name: &str, deadline: Instant) -> Result<Self> {
+        if !scope.covers(SERVICES) {
+            let text =
+                "this needs permission to read all of services/, to be sure that the service runs nowhere";
+            return Err(Error::new(ErrorKind::PermissionDenied, text));
+        }
+        let (mut parts, map, services) = tokio::try_join!(
+            Parts::owned_by(client, scope, name, deadline),
+            ServiceMap::read(client, scope, deadline),
+            in_all_namespaces(client, scope, name),
         )?;
-        let mut plan = Self { callers: map.callers_of(service), ..Self::default() };
-        plan.obstacles.append(&mut parts.gaps);
-        if scope.covers("") {
-            plan.obstacles.extend(map.gaps);
-        } else {
-            plan.remarks.extend(map.gaps);
+
+        let mut plan = Self { obstacles: std::mem::take(&mut parts.gaps), ..Self::default() };
+        let calls = map.calls.iter().filter(|call| map.services[call.to].service.name == name);
+        plan.callers = calls.map(|call| map.services[call.from].clone()).collect();
+        plan.callers.dedup();
+        plan.obstacles.extend(map.gaps);
+        plan.is_incomplete = !plan.obstacles.is_empty();
+        if !scope.covers("") {
             plan.remarks.push("Keys that you may not read stay.".to_owned());
         }
-        plan.is_incomplete = !plan.obstacles.is_empty();
-
-        let is_namesake = |node: &&Node| {
-            let has_instances = node.health.is_some_and(|health| health != Default::default());
-            has_instances && node.service.name == service.name && node.service != *service
-        };
-        let shared = own_prefix(service);
-        let mut prefixes = vec![service.prefix().unwrap_or_default()];
-        // Once a service has stopped, nothing reliably tells which namespace it was in. So only the plain name stands for
-        // what all namespaces share.
-        let reason = match map.services.iter().find(is_namesake) {
-            Some(namesake) => Some(format!("because {} shares them", namesake.service.full_name())),
-            None if service.namespace == DEFAULT_NAMESPACE => None,
-            None => {
-                Some(format!("because all namespaces share them; deleting {} removes them", service.name))
-            }
-        };
-        if let Some(reason) = reason {
-            plan.keeps_shared = true;
-            plan.remarks
-                .push(format!("Its configuration, its role and the keys below {shared} stay, {reason}."));
-            parts.configs.clear();
-            parts.recipes.retain(|recipe| !recipe.name.starts_with(&shared));
-        } else {
-            prefixes.push(shared);
-        }
-        // Any other configuration may be shared.
-        parts.configs.retain(|name| *name == service.name);
 
         plan.add_jobs(client, &parts).await?;
         plan.add_configs(client, &parts).await?;
-        for prefix in prefixes.into_iter().filter(|prefix| scope.covers(prefix)) {
-            plan.add_keys(client, prefix).await?;
+        for service in &services {
+            let obstacle = format!("Instances are still registered as {}.", service.full_name());
+            plan.add_keys(client, service.prefix().unwrap_or_default(), obstacle).await?;
         }
-        let index = (!plan.keeps_shared).then(|| format!("{CATALOG_PREFIX}{}", own_prefix(service)));
-        plan.add_notes(client, scope, &parts.subjects(service), index).await?;
-        Ok(plan)
+        let own_keys = own_prefix(name);
+        let index = format!("{CATALOG_PREFIX}{own_keys}");
+        if scope.covers(&own_keys) {
+            let obstacle = format!("A process still holds a key below {own_keys}.");
+            plan.add_keys(client, own_keys, obstacle).await?;
+        }
+        let subjects = parts.subjects(&services);
+        plan.add_notes(client, scope, &subjects, &index).await?;
+        Ok(Self { subjects, ..plan })
     }
 
     async fn add_jobs(&mut self, client: &Client, parts: &Parts) -> Result<()> {
@@ -168,13 +161,11 @@ impl Retirement {
         Ok(())
     }
 
-    async fn add_keys(&mut self, client: &Client, prefix: String) -> Result<()> {
+    async fn add_keys(&mut self, client: &Client, prefix: String, obstacle: String) -> Result<()> {
         let count = Get::prefix(&*prefix).count_only();
         let response = client.commit(if_unused(&prefix).and_then(count.clone()).or_else(count)).await?;
-        if !response.succeeded && prefix.starts_with("services/") {
-            self.obstacles.push("Instances are still registered.".to_owned());
-        } else if !response.succeeded {
-            self.obstacles.push(format!("A process still holds a key below {prefix}."));
+        if !response.succeeded {
+            self.obstacles.push(obstacle);
         }
 
         let count = response.get(0).map_or(0, |found| found.count);
@@ -190,7 +181,7 @@ impl Retirement {
         client: &Client,
         scope: &Scope,
         subjects: &[Subject],
-        index: Option<String>,
+        index: &str,
     ) -> Result<()> {
         let mut keys = Vec::new();
         for prefix in subjects.iter().filter_map(Subject::prefix) {
@@ -207,10 +198,8 @@ impl Retirement {
             };
             for_each_key(client, scope, &stem, keys_only(), add).await?;
         }
-        if let Some(index) = index {
-            let add = |kv: &KeyValue| push_within(&mut keys, kv.key_text().into_owned(), NAMES_MAX);
-            for_each_key(client, scope, &index, keys_only(), add).await?;
-        }
+        let add = |kv: &KeyValue| push_within(&mut keys, kv.key_text().into_owned(), NAMES_MAX);
+        for_each_key(client, scope, index, keys_only(), add).await?;
 
         self.obstacles.dedup();
         if !keys.is_empty() {
@@ -223,14 +212,8 @@ impl Retirement {
     ///
     /// # Errors
     /// A request fails.
-    pub async fn dismiss_losses(
-        client: &Client,
-        scope: &Scope,
-        service: &Subject,
-        deadline: Instant,
-    ) -> Result<usize> {
-        let subjects = Parts::find(client, scope, service, deadline).await?.subjects(service);
-        let mut problems = problems_of(client, scope, &subjects, deadline).await?;
+    pub async fn dismiss_losses(&self, client: &Client, scope: &Scope, deadline: Instant) -> Result<usize> {
+        let mut problems = problems_of(client, scope, &self.subjects, deadline).await?;
         problems.retain(|problem| {
             let is_loss =
                 matches!(problem.kind, ProblemKind::ServiceLost | ProblemKind::ElectionWithoutCandidate);
@@ -241,6 +224,18 @@ impl Retirement {
         }
         Ok(problems.len())
     }
+}
+
+/// Returns the service in each registry namespace that has records or notes.
+async fn in_all_namespaces(client: &Client, scope: &Scope, name: &str) -> Result<Vec<Subject>> {
+    let mut namespaces = BTreeSet::from([DEFAULT_NAMESPACE.to_owned()]);
+    for prefix in [SERVICES.to_owned(), format!("{CATALOG_PREFIX}{SERVICES}")] {
+        if scope.covers(&prefix) {
+            namespaces.extend(client.folders(&prefix).await?);
+        }
+    }
+    namespaces.retain(|namespace| Subject::namespace_of_hosts(namespace).is_none());
+    Ok(namespaces.into_iter().map(|namespace| Subject::service(namespace, name)).collect())
 }
 
 /// Starts a transaction that applies only if no key below the prefix has a lease.

@@ -62,11 +62,14 @@ fn escape(text: &str) -> String {
     escaped
 }
 
-/// Returns the job or election that a key of the index declares, and whether that is for this service.
-pub fn declared_by<'a>(key: &'a [u8], namespace: &str, service: &str) -> Option<(&'a str, bool)> {
+/// Returns the job or election that a key of the index declares, and whether that is for this service. Without a
+/// namespace, any counts.
+pub fn declared_by<'a>(key: &'a [u8], namespace: Option<&str>, service: &str) -> Option<(&'a str, bool)> {
     let (name, file) = str::from_utf8(key).ok()?.strip_prefix(CATALOG_PREFIX)?.rsplit_once('/')?;
-    let owner = file.strip_prefix(".declared.")?;
-    Some((name, owner.starts_with(&format!("{}.{}.", escape(namespace), escape(service)))))
+    let mut owner = file.strip_prefix(".declared.")?.split('.');
+    let (its_namespace, its_service) = (owner.next()?, owner.next()?);
+    let is_in_namespace = namespace.is_none_or(|namespace| its_namespace == escape(namespace));
+    Some((name, is_in_namespace && its_service == escape(service)))
 }
 
 impl Owner {

@@ -315,7 +315,8 @@ impl Invocation<'_> {
             Ok(client) => Ok(client),
             Err(error) if error.kind() == ErrorKind::AuthFailed => Err(Failure::new(format!(
                 "root has another password than the cluster file: if this file is new, restart a member with it; if \
-                 it's outdated, use the current one; if someone has changed the password, run `folkmoot cluster \
+                 it's outdated, use the current one; if two copies were rotated, see \"Diverged copies\" in \
+                 docs/reference/cluster-file.md; if someone has changed the password by hand, run `folkmoot cluster \
                  rotate password --force` and restart a member with the result; path={}",
                 self.path.display()
             ))),
