@@ -51,6 +51,9 @@ async function attempt(stage: Stage, name: string) {
     service: 'api',
     id: 'a',
     undo: false,
+    weight: 1,
+    hours: 1,
+    configs: ['shop'],
   }
   return stage.call(name, { action, key: 'team/motd', change: 'delete', token: 2, ...config, ...others })
 }

@@ -92,6 +92,7 @@ test('a map of 200 services keeps its names readable, and narrows down', async (
   await ui.button('Draw all').click()
   await expect(boxes).toHaveCount(201)
   await expect(page.getByRole('link', { name: /^svc-0/ }).first()).toContainText('199 callers')
+  await page.getByText('An arrow points').scrollIntoViewIfNeeded()
   await expect(boxes.filter({ hasText: /^\s*svc-200/ })).toBeInViewport()
   expect((await boxes.first().boundingBox())!.width).toBeGreaterThan(120)
 

@@ -330,11 +330,11 @@ impl ProblemKind {
             Self::JobFailed | Self::JobRunsLong | Self::JobSkipsTicks => format!("job runs {name}"),
             Self::JobOverdue | Self::JobWithoutReplica => format!("job list {name}"),
             Self::ReleaseRejected | Self::ReadersLag => format!("config readers {name}"),
-            Self::LeaderStalled => format!("leader {name}"),
             Self::RolloutForgotten => format!("config history {name}"),
             Self::SecretsUnbound => format!("config recipients get {name}"),
             Self::RoleIncomplete => "role list".to_owned(),
-            // `locks` takes a name such as `release` for a subcommand.
+            // `leader` and `locks` take a name such as `release` for a subcommand.
+            Self::LeaderStalled => format!("leader -- {}", shell_word(&subject.name)),
             Self::LockHeldLong | Self::LockQueueLong | Self::PartitionsUnowned => {
                 format!("locks -- {}", shell_word(&subject.name))
             }
