@@ -78,6 +78,7 @@ nav:
           - Monitor and free space: guides/operations.md
           - Check a cluster's health: guides/inspect.md
           - Be on call: guides/on-call.md
+          - Look after a service: guides/services.md
           - See who changed what: guides/history.md
           - Back up: guides/backups.md
           - Recover and restore: guides/restore.md

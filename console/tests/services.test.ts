@@ -50,7 +50,7 @@ test('one page shows a service with its work and its callers, and changes them',
   await ui.button('Drain').click()
   await ui.confirm()
   await expect(ui.main).toContainText(/healthy 0\s*draining 1\s*failed 0/)
-  await stage.run('compact', JSON.parse(await stage.run('get a -w json')).header.revision + '')
+  await stage.run('compact', String(JSON.parse(await stage.run('get a -w json')).header.revision))
   await page.reload()
   await expect(ui.main).toContainText(/healthy 0\s*draining 1\s*failed 0/)
 })
@@ -94,7 +94,7 @@ test('a map of 200 services keeps its names readable, and narrows down', async (
   await expect(page.getByRole('link', { name: /^svc-0/ }).first()).toContainText('199 callers')
   await page.getByText('An arrow points').scrollIntoViewIfNeeded()
   await expect(boxes.filter({ hasText: /^\s*svc-200/ })).toBeInViewport()
-  expect((await boxes.first().boundingBox())!.width).toBeGreaterThan(120)
+  expect((await boxes.first().boundingBox())?.width).toBeGreaterThan(120)
 
   await ui.button('Only unhealthy').click()
   await expect(boxes).toHaveText([/^svc-(99|163)/, /^svc-(99|163)/, /^svc-200\s*No instances/])

@@ -109,14 +109,20 @@
 <div class="row controls">
   <h1 class="grow">Service map</h1>
   {#if isLarge}
-    <button aria-pressed={!isListOnly} onclick={() => (show.value = isListOnly ? 'all' : '')}>Draw all</button>
+    <button type="button" aria-pressed={!isListOnly} onclick={() => (show.value = isListOnly ? 'all' : '')}>
+      Draw all
+    </button>
   {:else if chosen}
     <select aria-label="Neighbours" bind:value={steps.value}>
       <option value="">Direct calls</option>
       <option value="2">Two steps</option>
     </select>
   {/if}
-  <button aria-pressed={isOnlyUnhealthy} onclick={() => (show.value = isOnlyUnhealthy ? '' : 'unhealthy')}>
+  <button
+    type="button"
+    aria-pressed={isOnlyUnhealthy}
+    onclick={() => (show.value = isOnlyUnhealthy ? '' : 'unhealthy')}
+  >
     Only unhealthy
   </button>
   <input type="search" aria-label="Focus on a service" placeholder="Focus on a service" bind:value={focus.value} />

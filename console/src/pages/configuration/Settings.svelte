@@ -112,7 +112,9 @@
       <header>
         <h2>Settings</h2>
         {@render extra?.()}
-        {#if settings.some(isHidden)}<button class="small" onclick={() => (showsAll = true)}>Show values</button>{/if}
+        {#if settings.some(isHidden)}<button type="button" class="small" onclick={() => (showsAll = true)}>
+            Show values
+          </button>{/if}
         {#if !isSummary || settings.length > SUMMARY_ROWS}
           <input type="search" aria-label="Filter" placeholder="Filter" bind:value={filter.value} />
         {/if}

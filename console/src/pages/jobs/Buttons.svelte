@@ -12,6 +12,6 @@
 
 {#if mayWrite(toKey(prefixOf({ kind: 'job', name })))}
   {#each offered as action (action)}
-    <button onclick={() => change(action, name)}>{labelOf(action)}</button>{' '}
+    <button type="button" onclick={() => change(action, name)}>{labelOf(action)}</button>{' '}
   {/each}
 {/if}

@@ -89,7 +89,9 @@
 <footer class="row small">
   <span class="grow">An arrow points from a caller to its callee. A dashed one has no healthy instance to go to.</span>
   {#if fitting < readable}
-    <button class="small" aria-pressed={isFitted} onclick={() => (isFitted = !isFitted)}>Fit to screen</button>
+    <button type="button" class="small" aria-pressed={isFitted} onclick={() => (isFitted = !isFitted)}>
+      Fit to screen
+    </button>
   {/if}
 </footer>
 

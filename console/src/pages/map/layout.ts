@@ -22,8 +22,10 @@ export function around(calls: Call[], starts: number[], steps: number): Graph {
   ] as const) {
     const reached = new Set(starts)
     for (let step = 0; step < steps; step++) {
-      const next = calls.filter((call) => reached.has(call[near]))
-      next.forEach((call) => (kept.add(call), reached.add(call[far])))
+      for (const call of calls.filter((call) => reached.has(call[near]))) {
+        kept.add(call)
+        reached.add(call[far])
+      }
     }
   }
   const { services } = whole([...kept])

@@ -57,7 +57,7 @@
     const colour = colourIn(host)
     const [timeAxis, countAxis] = axesIn(host)
     const layer = (name: string) => ({
-      paths: uPlot.paths.stepped!({ align: 1 }),
+      paths: uPlot.paths.stepped?.({ align: 1 }),
       points: { show: false },
       stroke: colour(name),
       fill: colour(name, 0.2),
@@ -87,7 +87,8 @@
       series: [{}, ...LAYERS.toReversed().map(([, name]) => layer(name))],
       bands: [{ series: [1, 2] }, { series: [2, 3] }],
     }
-    const made = (plot = new uPlot(options, [[], [], [], []], host))
+    const made = new uPlot(options, [[], [], [], []], host)
+    plot = made
     return () => made.destroy()
   }
 
