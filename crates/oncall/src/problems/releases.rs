@@ -218,7 +218,7 @@ fn describe(config: &ConfigState, ReleaseFailure { reader, release, reason, .. }
         0 => "the newest configuration".to_owned(),
         number => format!("release {number}"),
     };
-    let Some(reason) = reason.as_deref().map(crate::describe_rejection) else {
+    let Some(reason) = reason.as_deref().map(crate::rejection::describe_rejection) else {
         return format!("Reader {reader} died while trying {release}, and no reader runs that.");
     };
 

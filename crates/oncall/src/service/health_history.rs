@@ -12,7 +12,9 @@ use super::health_for_callers;
 use crate::ending::{self, Ending};
 use crate::subject::Subject;
 
-/// The period is divided into this many intervals. Each keeps its worst and its last sample, and one crash.
+/// Up to this many samples, and as many crashes, are all kept.
+const EXACT_MAX: usize = 2000;
+/// Beyond that, each of this many intervals of the period keeps its worst and its last sample, and one crash.
 const INTERVALS: i64 = 2000;
 /// No reader accepts a larger record.
 const VALUE_BYTES_MAX: u32 = 64 << 10;
@@ -73,7 +75,7 @@ impl HealthHistory {
         let oldest_readable = client.compact_revision().await?.max(FIRST_REVISION);
         let start = (first - 1).max(oldest_readable);
 
-        let mut replay = Replay::new((now_ms - since_ms) / INTERVALS);
+        let mut replay = Replay::new(EXACT_MAX, (now_ms - since_ms) / INTERVALS);
         let mut pages =
             Pages::new(client, keys.clone(), GetOptions { revision: start, ..GetOptions::default() });
         while let Some(page) = pages.next().await? {
@@ -117,6 +119,7 @@ async fn time_after(client: &Client, revision: i64) -> Result<Option<i64>> {
 
 /// Applies changes in their order. Performs no I/O.
 struct Replay {
+    exact_max: usize,
     interval_ms: i64,
     instances: HashMap<Bytes, Health>,
     current: Sample,
@@ -124,9 +127,9 @@ struct Replay {
 }
 
 impl Replay {
-    fn new(interval_ms: i64) -> Self {
+    fn new(exact_max: usize, interval_ms: i64) -> Self {
         let (instances, current, history) = Default::default();
-        Self { interval_ms: interval_ms.max(1), instances, current, history }
+        Self { exact_max, interval_ms: interval_ms.max(1), instances, current, history }
     }
 
     fn set(&mut self, key: &[u8], health: Option<Health>) {
@@ -159,8 +162,9 @@ impl Replay {
         };
         let is_new_interval = |last: &i64| time_ms - last >= self.interval_ms;
         let has_crashed = ending.is_some_and(|ending| ending != Ending::Orderly);
-        if has_crashed && self.history.crashes_ms.last().is_none_or(is_new_interval) {
-            self.history.crashes_ms.push(time_ms);
+        let crashes = &mut self.history.crashes_ms;
+        if has_crashed && (crashes.len() < self.exact_max || crashes.last().is_none_or(is_new_interval)) {
+            crashes.push(time_ms);
         }
 
         self.set(&change.key, after.as_ref().map(health_for_callers));
@@ -176,7 +180,8 @@ impl Replay {
         }
 
         let interval = |sample: &Sample| sample.time_ms / self.interval_ms;
-        if let [.., worst, last] = &mut samples[..]
+        if samples.len() >= self.exact_max
+            && let [.., worst, last] = &mut samples[..]
             && interval(worst) == interval(&self.current)
         {
             if last.rank() < worst.rank() {
@@ -210,8 +215,9 @@ mod tests {
         #[test]
         fn few_samples_keep_the_worst_moment_and_the_present(
             changes in vec((0..4_u8, select(&STATES[..]), 0..30_i64), 1..200),
+            exact_max in select(&[0, 20, 200][..]),
         ) {
-            let mut replay = Replay::new(100);
+            let mut replay = Replay::new(exact_max, 100);
             let mut states = [None; 4];
             let mut healthy = Vec::new();
             let mut now_ms = 0;
@@ -226,7 +232,10 @@ mod tests {
             let samples = replay.finish(now_ms).samples;
 
             prop_assert!(samples.is_sorted_by_key(|sample| sample.time_ms));
-            prop_assert!(samples.len() as i64 <= 2 * (now_ms / 100 + 1) + 1);
+            prop_assert!(samples.len() as i64 <= exact_max as i64 + 2 * (now_ms / 100 + 1) + 1);
+            if healthy.len() < exact_max {
+                prop_assert_eq!(samples.iter().map(|sample| sample.healthy).max(), healthy.iter().copied().max());
+            }
             prop_assert_eq!(samples.iter().map(|sample| sample.healthy).min(), healthy.iter().copied().min());
             prop_assert_eq!(samples.last().map(|sample| sample.healthy), healthy.last().copied());
         }

@@ -118,7 +118,7 @@ fn rejection(config: &Subject, change: &KeyChange) -> Option<Event> {
 
     // The release in the report may be the rejected one, if the reader has tried it.
     let text = format!("Reader {} rejected the newest values of {config}", detail(&rejection.reader));
-    let text = with_detail(text, &crate::describe_rejection(&rejection.reason));
+    let text = with_detail(text, &crate::rejection::describe_rejection(&rejection.reason));
     Some(Event::of(change, EventKind::ReleaseRejected, config, &text).about(&rejection.reader).bad())
 }
 
