@@ -54,7 +54,7 @@ impl DeleteArgs {
         let service = service::named(namespace, &self.service)?;
         if service.namespace != DEFAULT_NAMESPACE {
             return Err(Failure::usage(format!(
-                "name no namespace: all share a service's role, configuration and keys, so it's deleted from all at once; \
+                "leave out the namespace: all share a service's role, configuration and keys, so it leaves all at once; \
                  service={:?}",
                 service.name
             )));
