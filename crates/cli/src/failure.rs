@@ -123,8 +123,6 @@ impl From<folkmoot_client::Error> for Failure {
         let mut message = error.message().to_owned();
         if conventions().has_etcd_error_texts {
             reword_like_etcdctl(&mut message, error.kind());
-        } else if message == "etcdserver: user name is empty" {
-            message.insert_str(0, "this cluster needs a login, so pass --user or run `folkmoot login`: ");
         }
 
         let Some(endpoint) = error.endpoint() else {
