@@ -102,7 +102,7 @@ def test_a_service_can_be_added_early_renewed_and_deleted(site, root, store):
     works(second)
     works(first, fails=store == "etcd")
 
-    root("service", "remove", "shop", "--environment=prod")
+    root("service", "remove", "shop", "--access-only", "--environment=prod")
     works(first, fails=True)
     works(second, fails=True)
     works(other)
