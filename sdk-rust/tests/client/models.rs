@@ -50,7 +50,8 @@ on_each! {
 
     async fn cf_29_the_running_value_follows_profiles_and_extended_namespaces(server) {
         let client = server.client().await;
-        let (base, config) = (client.config("base"), client.config("c"));
+        let base = client.config("base");
+let config = client.config("c");
         base.publish().set("pool", "5").commit().await.unwrap();
         config.publish().set("_.yaml", "rps: 1\n---\nspring.config.activate.on-profile: prod\nrps: 2").commit().await.unwrap();
         let open = |id: &str| {
@@ -63,7 +64,8 @@ on_each! {
         let shows = async |expected: [&str; 3]| {
             let line = |setting: Setting| {
                 let running = BTreeSet::from_iter(setting.running.into_iter().filter_map(|running| running.value));
-                let (profiles, published) = (setting.profiles.unwrap_or_default().concat(), setting.published.unwrap());
+                let profiles = setting.profiles.unwrap_or_default().concat();
+                let published = setting.published.unwrap();
                 let mark = if setting.is_rejected { "!" } else { "" };
                 format!("{}/{profiles} {published}{mark} {}", setting.name, Vec::from_iter(running).join(","))
             };

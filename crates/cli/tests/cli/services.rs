@@ -96,7 +96,9 @@ fn r_28_another_client_counts_while_the_process_has_one_service() {
     let server = Server::start();
     let runtime = Runtime::new().unwrap();
     let connect = || runtime.block_on(Client::connect([server.endpoint()])).unwrap().default_registry();
-    let (own, other, adapter) = (connect(), connect(), connect());
+    let own = connect();
+    let other = connect();
+    let adapter = connect();
     let callees = |service| shown(&server, service, "callees", "/service/name");
 
     let _shop = runtime.block_on(own.register(Instance::new("shop", "h:1")).open()).unwrap();

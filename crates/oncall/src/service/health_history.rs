@@ -128,8 +128,13 @@ struct Replay {
 
 impl Replay {
     fn new(exact_max: usize, interval_ms: i64) -> Self {
-        let (instances, current, history) = Default::default();
-        Self { exact_max, interval_ms: interval_ms.max(1), instances, current, history }
+        Self {
+            exact_max,
+            interval_ms: interval_ms.max(1),
+            instances: HashMap::new(),
+            current: Sample::default(),
+            history: HealthHistory::default(),
+        }
     }
 
     fn set(&mut self, key: &[u8], health: Option<Health>) {

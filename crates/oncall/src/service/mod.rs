@@ -86,7 +86,8 @@ impl Summary {
     pub async fn read(client: &Client, scope: &Scope, service: &Subject, deadline: Instant) -> Result<Self> {
         let own = async {
             let mut parts = Parts::find(client, scope, service, deadline).await?;
-            let (mut jobs, mut elections) = (Vec::new(), Vec::new());
+            let mut jobs = Vec::new();
+            let mut elections = Vec::new();
             let subjects = parts.subjects(std::slice::from_ref(service));
             let (problems, of_jobs, of_elections) = tokio::try_join!(
                 Box::pin(problems_of(client, scope, &subjects, deadline)),

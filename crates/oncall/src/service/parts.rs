@@ -246,7 +246,8 @@ impl Search<'_> {
         for_each_key(self.client, self.scope, CATALOG_PREFIX, keys_only(), add_live).await?;
 
         for keys in self.scope.within(CATALOG_PREFIX) {
-            let (from_revision, newest_per_folder) = (0, false);
+            let from_revision = 0;
+            let newest_per_folder = false;
             let mut resume = None;
             loop {
                 let page = match self.client.deletions(&keys, from_revision, newest_per_folder, resume).await

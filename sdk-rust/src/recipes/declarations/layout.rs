@@ -67,7 +67,8 @@ fn escape(text: &str) -> String {
 pub fn declared_by<'a>(key: &'a [u8], namespace: Option<&str>, service: &str) -> Option<(&'a str, bool)> {
     let (name, file) = str::from_utf8(key).ok()?.strip_prefix(CATALOG_PREFIX)?.rsplit_once('/')?;
     let mut owner = file.strip_prefix(".declared.")?.split('.');
-    let (its_namespace, its_service) = (owner.next()?, owner.next()?);
+    let its_namespace = owner.next()?;
+    let its_service = owner.next()?;
     let is_in_namespace = namespace.is_none_or(|namespace| its_namespace == escape(namespace));
     Some((name, is_in_namespace && its_service == escape(service)))
 }

@@ -371,7 +371,8 @@ impl Lookup {
                 Target::Missing => match self.flat_place(&kept, &mut parsed, name) {
                     Some((item, position)) => {
                         let stored = stored[&item].clone();
-                        let (path, value) = (name.clone(), value.clone());
+                        let path = name.clone();
+                        let value = value.clone();
                         resolved.add_edit(Edit { path, item, stored, position, value, is_new: true })?;
                     }
                     None => resolved.add_change(self.new_item(name)?, value)?,

@@ -131,7 +131,8 @@ pub(super) async fn groups<'a>(
             for (layer, position) in layers_of(model, own, bases).into_iter().zip(positions) {
                 all.extend([layer.items(position).await?]);
             }
-            let (runs, due) = (tree_for(model, &all.0)?, tree_for(model, &all.1)?);
+            let runs = tree_for(model, &all.0)?;
+            let due = tree_for(model, &all.1)?;
             let known = has_unknown.then(|| tree_for(model, &all.0[all.0.len() - 1..])).transpose()?;
             Result::<_>::Ok(Group { ids, model, runs, due, has_rejected, known })
         };
