@@ -87,7 +87,7 @@ check: setup-test console ### run only the tests that are closest to your change
 lint: runner-env ### check formatting, lints, generated code, links and dependencies
 	@$(RUN_SUITES) --names lint
 
-fix: console/node_modules/.ready generators python-sync setup-go ### format, apply lint fixes and generate code
+fix: tools/console/web/node_modules/.ready generators python-sync setup-go ### format, apply lint fixes and generate code
 	scripts/version --write
 	$(PROTO_GEN)
 	$(CARGO) clippy $(ALL) --all-targets --fix --allow-dirty --allow-staged
@@ -103,7 +103,7 @@ bench: runner-env ### compare Folkmoot with etcd, ZooKeeper, Consul and Redis, a
 clean: ## delete all that cargo has built
 	$(CARGO) clean
 	@# The rules of these files also install a newer Node into the target directory.
-	rm -f {console,sdk-node,docs/site}/node_modules/.ready
+	rm -f {tools/console/web,sdk-node,docs/site}/node_modules/.ready
 
 # A comment with three number signs describes a command that people type, and one with two describes another target.
 help:
@@ -141,6 +141,6 @@ PROTO_GEN := CARGO_MANIFEST_DIR=$(abspath proto/gen) $(TARGET)/debug/folkmoot-pr
 BINDGEN := $(TARGET)/debug/folkmoot-bindgen
 
 # A file comes after the files whose variables it uses in prerequisites.
-include sdk-rust/sdk.mk sdk-python/sdk.mk sdk-node/sdk.mk crates/ffi/ffi.mk sdk-jvm/sdk.mk sdk-ruby/sdk.mk
-include sdk-go/sdk.mk console/console.mk examples/examples.mk scripts/packages.mk testkit/testkit.mk
+include sdk-rust/sdk.mk sdk-python/sdk.mk sdk-node/sdk.mk bindings/ffi/ffi.mk sdk-jvm/sdk.mk sdk-ruby/sdk.mk
+include sdk-go/sdk.mk tools/console/console.mk examples/examples.mk scripts/packages.mk testkit/testkit.mk
 include testing/testing.mk docs/docs.mk

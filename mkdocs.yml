@@ -159,8 +159,8 @@ nav:
       - Contributing: ../CONTRIBUTING.md
       - Releasing: internals/releasing.md
       - Backlog: internals/backlog.md
-      - Verifier of certificates: ../crates/trust/README.md
-      - Text files and quoting: ../crates/text/README.md
+      - Verifier of certificates: ../libs/trust/README.md
+      - Text files and quoting: ../libs/text/README.md
       - Testing:
           - Test tools: ../testing/README.md
           - Robustness checks of etcd: ../testing/faults/robustness/README.md

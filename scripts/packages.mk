@@ -12,7 +12,7 @@ LOCAL_PACKAGES := $(abspath $(TARGET))/local-packages
 
 # The quick starts of `make packages` also run against etcd.
 setup-packages: setup zig setup-ruby setup-go setup-jvm setup-etcd
-setup-packages: console/node_modules/.ready sdk-node/node_modules/.ready
+setup-packages: tools/console/web/node_modules/.ready sdk-node/node_modules/.ready
 
 # The compiler and linker for other platforms, and for an older glibc.
 zig: $(PYTHON_ENV)/ready

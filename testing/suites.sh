@@ -87,7 +87,7 @@ deadline_tests() { rust_tests "$1 - $LARGE_TESTS" --profile deadlines "${@:2}"; 
 # Go's cache of test results doesn't notice a new server, hence -count.
 go_test() { with_binary go test -C sdk-go -vet=off -count=1 "$@"; }
 maven_test() { with_binary with_library with_maven mvn --batch-mode --no-transfer-progress "$@" surefire:test; }
-console_test() { (cd console && FOLKMOOT=$FOLKMOOT with_node npm test --silent -- "$@"); }
+console_test() { (cd tools/console/web && FOLKMOOT=$FOLKMOOT with_node npm test --silent -- "$@"); }
 
 lint_others() { with_maven with_node with_python without_cgo python "$@"; }
 ruff_check() {

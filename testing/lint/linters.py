@@ -76,7 +76,7 @@ def javascript(paths: list[Path]) -> Findings:
     settings = ["--colors=off", "--error-on-warnings", f"--config-path={HERE / 'biome.json'}"]
     yield from check(biome, "lint", *settings, *paths)
 
-    outside = [path for path in paths if ROOT / "console" not in path.parents and path.suffix != ".svelte"]
+    outside = [path for path in paths if ROOT / "tools/console/web" not in path.parents and path.suffix != ".svelte"]
     if outside:
         yield from check(biome, "format", *settings, *outside)
     if sources := without_tests(outside):

@@ -22,7 +22,7 @@ CARGO = Path(os.environ.get("CARGO_HOME") or Path.home() / ".cargo")
 RUSTUP = Path(os.environ.get("RUSTUP_HOME") or Path.home() / ".rustup")
 # What the host's Python and Node have installed into the mounted folders.
 HIDDEN = [TARGET / name for name in ("python", "runner", "node", "suites")]
-HIDDEN += [ROOT / name / "node_modules" for name in ("console", "sdk-node")]
+HIDDEN += [ROOT / name / "node_modules" for name in ("tools/console/web", "sdk-node")]
 # How the host reaches the registries.
 NETWORK_FILES = ["etc/resolv.conf", "etc/hosts", "etc/pip.conf", "usr/local/share/ca-certificates"]
 NETWORK_VARIABLES = re.compile(r"(?i).*(_proxy|_ca_certs|_ca_bundle|_cert|_cert_file|_cainfo)|GOPROXY|GOSUMDB|GOFLAGS")

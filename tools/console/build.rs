@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{env, fs, io};
 
-const APP: &str = "../../console";
+const APP: &str = "web";
 const PAGES: &str = "dist/app";
 /// The files and folders of the app that its build reads.
 const SOURCES: [&str; 7] = [

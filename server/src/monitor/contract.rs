@@ -16,7 +16,7 @@ const RUNBOOK: &str = "docs/reference/alerts.md";
 const REFERENCE: &str = "docs/reference/operations.md";
 const MISSING_HEADING: &str = "### Metrics of etcd that are missing";
 /// The files that name the agent's metrics, without their prefix. The server doesn't depend on that crate.
-const AGENT_METRICS: [&str; 2] = ["crates/agent/src/metrics.rs", "crates/agent/src/consul/http/metrics.rs"];
+const AGENT_METRICS: [&str; 2] = ["tools/agent/src/metrics.rs", "tools/agent/src/consul/http/metrics.rs"];
 /// Labels that Prometheus adds to every metric.
 const TARGET_LABELS: [&str; 2] = ["job", "instance"];
 

@@ -123,7 +123,7 @@ class Terminal:
 
 
 class Console:
-    """A person who has logged in to the console. Makes the calls of its page, which console/tests runs in Chromium."""
+    """A person who has logged in to the console. Makes the calls of its page, which tools/console/web/tests runs in Chromium."""
 
     def __init__(self, cluster, person):
         self.origin = cluster.member.url

@@ -3,11 +3,11 @@
 
 #![allow(dead_code, unused_imports, reason = "the targets use only the parsers")]
 
-#[path = "../../../crates/cli/src/conventions.rs"]
+#[path = "../../../tools/cli/src/conventions.rs"]
 pub mod conventions;
-#[path = "../../../crates/cli/src/settings/mod.rs"]
+#[path = "../../../tools/cli/src/settings/mod.rs"]
 pub mod settings;
-#[path = "../../../crates/cli/src/units.rs"]
+#[path = "../../../tools/cli/src/units.rs"]
 pub mod units;
 
 pub mod globals {

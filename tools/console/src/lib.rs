@@ -1,4 +1,4 @@
-//! The backend of the web console: the files of `console/`, and a JSON API on top of the Rust SDK.
+//! The backend of the web console: the files of `web/`, and a JSON API on top of the Rust SDK.
 //!
 //! The backend has no permissions and no sessions. Each request gets a client of its own, with the token from the
 //! browser's cookie, and the store decides. Inside a member, it is bounded in three ways (decision 38): one thread, a

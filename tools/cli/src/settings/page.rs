@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use super::{FORMER, SETTINGS, Setting, VARIABLE_PREFIXES};
 
 const HEAD: &str = "\
-<!-- Written from crates/cli/src/settings/table.rs by `WRITE=1 cargo test -p folkmoot page_of_the_settings`. -->
+<!-- Written from tools/cli/src/settings/table.rs by `WRITE=1 cargo test -p folkmoot page_of_the_settings`. -->
 
 # Server settings
 

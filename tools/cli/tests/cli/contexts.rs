@@ -1,4 +1,4 @@
-//! Named contexts. `console/tests/single-sign-on.test.ts` covers their logins, which need a browser.
+//! Named contexts. `tools/console/web/tests/single-sign-on.test.ts` covers their logins, which need a browser.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;

@@ -1,4 +1,4 @@
-//! The calls of the web application, each as `POST /console/api/NAME` with JSON. `console/src/lib/api.ts` has their
+//! The calls of the web application, each as `POST /console/api/NAME` with JSON. `web/src/lib/api.ts` has their
 //! types. This table decides for all of them whether they are allowed, and where and how long they run.
 
 mod access;

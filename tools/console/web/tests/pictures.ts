@@ -11,15 +11,15 @@ test('pictures of the demo', async ({ stage, page }) => {
       await page.getByText('Service below minimum').waitFor()
       // The services are counted last.
       await page.getByText('5 of 6').waitFor()
-      await page.screenshot({ path: '../docs/guides/console.png' })
+      await page.screenshot({ path: '../../../docs/guides/console.png' })
     }
     if (name === 'service') {
       await page.getByRole('img', { name: 'Instances over time' }).waitFor()
       await page.setViewportSize({ width: 1280, height: 1176 })
-      await page.screenshot({ path: '../docs/guides/service.png', scale: 'css' })
+      await page.screenshot({ path: '../../../docs/guides/service.png', scale: 'css' })
     }
     if (name === 'map')
-      await page.getByRole('region', { name: 'Calls' }).screenshot({ path: '../docs/guides/service-map.png' })
+      await page.getByRole('region', { name: 'Calls' }).screenshot({ path: '../../../docs/guides/service-map.png' })
     for (const [colorScheme, width] of [
       ['light', 400],
       ['dark', 1280],

@@ -4,7 +4,7 @@ import { execSync } from 'node:child_process'
 import { readdirSync, readFileSync, statSync } from 'node:fs'
 import { expect, FOLKMOOT, type Stage, test } from './stage'
 
-const TABLE = [...readFileSync('../crates/console/src/api/mod.rs', 'utf8').matchAll(/(Read|Change) \w+ (\w+)::(\w+);/g)]
+const TABLE = [...readFileSync('../src/api/mod.rs', 'utf8').matchAll(/(Read|Change) \w+ (\w+)::(\w+);/g)]
 const CALLS = ['backup', ...TABLE.map(([, , module, name]) => `${module}/${name}`)]
 const CHANGES = CALLS.filter((_, index) => TABLE[index - 1]?.[1] !== 'Read')
 

@@ -5,7 +5,7 @@ import { expect, test } from './stage'
 
 const READER = `
 import { createRequire } from 'node:module'
-const require = createRequire(${JSON.stringify(resolve('../sdk-node/package.json'))})
+const require = createRequire(${JSON.stringify(resolve('../../../sdk-node/package.json'))})
 const [{ Client }, { z }] = [require('folkmoot'), require('zod')]
 await Client.create().config('shop').typed(z.object({
   rps: z.int().min(1).max(100).default(10).describe('<b>Requests</b> in a second'),

@@ -9,7 +9,7 @@ import { promisify } from 'node:util'
 import { test as base, expect, type Page } from '@playwright/test'
 
 export { expect }
-export const FOLKMOOT = process.env.FOLKMOOT ?? resolve('../target/debug/folkmoot')
+export const FOLKMOOT = process.env.FOLKMOOT ?? resolve('../../../target/debug/folkmoot')
 
 type Bytes = string | Buffer
 const base64 = (bytes: Bytes) => Buffer.from(bytes).toString('base64')
@@ -86,7 +86,7 @@ export class Stage {
   }
 
   async demo() {
-    const child = this.start([resolve('../scripts/demo'), FOLKMOOT, '--host', this.host], {}, 'python3')
+    const child = this.start([resolve('../../../scripts/demo'), FOLKMOOT, '--host', this.host], {}, 'python3')
     // A traceback is no sign of failure: the demo also prints one when a health check hangs up early.
     await expect.poll(() => child.output.includes('Ctrl-C') || child.exitCode !== null, { timeout: 300_000 }).toBe(true)
     expect(child.output).toContain(`${this.origin}/console/`)

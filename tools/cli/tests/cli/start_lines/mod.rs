@@ -1,4 +1,4 @@
-//! Tests that real-world etcd command lines ("start lines") start a member. `crates/cli/src/settings/tests.rs`
+//! Tests that real-world etcd command lines ("start lines") start a member. `tools/cli/src/settings/tests.rs`
 //! checks the settings that they parse to.
 
 mod table;

@@ -1,4 +1,4 @@
-/** The calls of the backend. `crates/console/src/api` implements and describes them. */
+/** The calls of the backend. `tools/console/src/api` implements and describes them. */
 
 import { environment, queryOf } from './environment'
 

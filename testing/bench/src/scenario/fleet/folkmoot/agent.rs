@@ -1,6 +1,6 @@
 //! Sends the requests of `folkmoot agent --on-demand`. It checks the keys that it receives, and keeps no records.
 //!
-//! The originals are `crates/agent/src/catalog/follower.rs`, and the SDK's watch stream and record watches.
+//! The originals are `tools/agent/src/catalog/follower.rs`, and the SDK's watch stream and record watches.
 
 use std::convert::Infallible;
 use std::time::Duration;
