@@ -1,4 +1,6 @@
 //! Running calls.
+//!
+//! The thread that fetches a result also converts it.
 
 use std::future::Future;
 use std::sync::Arc;

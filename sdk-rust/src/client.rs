@@ -1,4 +1,6 @@
 //! The client handle and its builder.
+//!
+//! A forked child starts its own state, and leaves its parent's alone.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};

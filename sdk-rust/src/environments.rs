@@ -1,4 +1,6 @@
 //! An environment is a named key prefix, which separates everything that a client does (C-22). Performs no I/O.
+//!
+//! No environment's prefix begins with another's.
 
 use crate::error::{Error, Result};
 

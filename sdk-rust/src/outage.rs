@@ -3,6 +3,8 @@
 //! An outage reaches the work of a leader in many forms: as an error of this crate, wrapped in another error, or as the
 //! work's own timeout. No inspection of the error finds them all, in six languages. The requests themselves are the
 //! evidence instead. The record covers all clients of the process, because the work may use any of them.
+//!
+//! An outage logs its start and its end, but no retry.
 
 mod log;
 

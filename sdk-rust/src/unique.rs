@@ -1,4 +1,6 @@
 //! Random numbers that tell processes apart.
+//!
+//! Each id, generated name and secret comes from here.
 
 use rand::TryRng as _;
 use rand::rngs::SysRng;

@@ -8,6 +8,7 @@
 //! - A rejected command changes nothing but the applied index and the hash.
 //! - A deterministic failure, which occurs on every member, becomes an error response to the client. A failure local to
 //!   this member is a [`crate::error::Fatal`].
+//! - The cost of an entry depends only on what it changes.
 
 mod gate;
 mod lease_owners;

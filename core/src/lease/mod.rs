@@ -7,6 +7,8 @@
 //!
 //! This module does not delete keys (it returns the keys of a lease, and [`crate::apply`] deletes them), does not
 //! propose log entries, and does not read a clock.
+//!
+//! An expiry is a log entry that carries its leader's term.
 
 mod deadlines;
 mod keys;

@@ -10,6 +10,7 @@
 //! - A command is answered with success only after this member has applied it. Raft lets it apply an entry only once
 //!   the entry is durable here and on a quorum.
 //! - Each request gets one reply.
+//! - A command is never applied twice.
 
 mod alone;
 mod applying;

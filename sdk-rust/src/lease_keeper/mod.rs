@@ -5,6 +5,8 @@
 //! lease's keepalive to another member, on a separate stream.
 //!
 //! Bound leases have their own streams, each on a connection of its own (decision 44).
+//!
+//! A spare lease has no key, and no put in flight. A live process never unlocks a file that lists a lease.
 
 pub(crate) mod abandoned;
 pub(crate) mod calls;

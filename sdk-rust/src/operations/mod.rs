@@ -1,6 +1,8 @@
 //! Protocols that operators run through the command line. Not a stable API, and not part of the other SDKs.
 //!
 //! These modules print nothing. They return their progress, and the caller reports it.
+//!
+//! A mirror never repeats a write that may have been applied, and an import ends only if its fence has held.
 
 pub mod discovery;
 pub mod live_import;

@@ -1,4 +1,7 @@
 //! Locks, elections, jobs, service registry, configuration and more, built on leases, transactions and watches.
+//!
+//! A waiter holds a lock only once a single read finds its key and no earlier one. Results are written under the
+//! fence.
 
 pub(crate) mod acquire;
 pub(crate) mod admission;

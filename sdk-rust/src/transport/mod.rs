@@ -2,6 +2,8 @@
 //!
 //! This layer distinguishes calls only by their [`Safety`]: reads, retryable writes and non-retryable writes. If the
 //! response to a non-retryable write is lost, the call fails with `Ambiguous`, unless the write has an id.
+//!
+//! It detects a store that has gone back in time, and keeps using the last valid certificates.
 
 mod attempts;
 mod batching;

@@ -1,4 +1,6 @@
 //! Multiplexes watches onto gRPC streams. A stream carries up to 200 watches, and ends when it has none.
+//!
+//! A slow consumer pauses its watch, which later resumes where it stopped.
 
 mod bookmark;
 mod cursor;

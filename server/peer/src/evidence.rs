@@ -1,4 +1,6 @@
 //! Checks whether a connection broke because the peer's process has ended.
+//!
+//! The report follows the process's last message. Silence is not evidence.
 
 use std::io::ErrorKind;
 use std::sync::Arc;

@@ -1,4 +1,6 @@
 //! Sends messages to another member and reconnects whenever the connection is lost.
+//!
+//! Sending never blocks: a message that doesn't fit into the queue is dropped and reported.
 
 use std::convert::Infallible;
 use std::io::ErrorKind;

@@ -9,6 +9,7 @@
 //! - A member deletes only in its own history, only after it has read a new full backup back, and never an object that
 //!   the newest state needs.
 //! - No view of the engine stays open while the destination is waited for.
+//! - A backup delays no request, and a shutdown by at most 5 s.
 
 mod capture;
 mod catalogue;

@@ -3,6 +3,8 @@
 //! `runtimes` accepts connections, `serve` runs one of them, and `router` passes each request to its service. The
 //! router itself reads and answers the calls that make up nearly all load (put, range, delete, txn). All others go
 //! through tonic.
+//!
+//! The accept loop never waits for a client.
 
 mod authority;
 mod coalescing;

@@ -2,6 +2,8 @@
 //!
 //! Each event is one line with `level`, `ts`, `caller`, `msg` and the event's fields, formatted as a JSON object or as
 //! tab-separated text. Each line goes to each output in a single write.
+//!
+//! No field name contains text from a client.
 
 mod file;
 mod throttle;

@@ -2,6 +2,8 @@
 //!
 //! One thread owns the core's [`folkmoot_core::node::Node`], a second writes the WAL, and a third writes to the storage
 //! engine. The core makes every decision. The threads only execute its outputs and feed the results back as inputs.
+//!
+//! Nothing here blocks the core thread or drops an event.
 
 mod admission;
 mod backlog;

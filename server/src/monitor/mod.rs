@@ -3,6 +3,8 @@
 //! `table` lists every metric. Values that the member already publishes are read at scrape time and cost nothing
 //! otherwise. `text` writes Prometheus' format by hand: a metrics crate would need every value registered with it and
 //! copied into it.
+//!
+//! No label value contains text from a client.
 
 mod cluster;
 #[cfg(test)]

@@ -6,6 +6,8 @@
 //!
 //! Stop: hand leadership over, end watch streams and calls, then stop the core, the transport and the log. The engine
 //! is last: it is flushed, so that the next start replays less of the log. Its last changes then go to the backups.
+//!
+//! A thread that has failed is never restarted.
 
 mod auth_file;
 mod auto;

@@ -1,4 +1,6 @@
 //! The instance id of a command, which its child processes inherit (C-20).
+//!
+//! Credentials are never hashed into it.
 
 use std::ffi::OsString;
 

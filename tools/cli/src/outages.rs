@@ -2,6 +2,8 @@
 //!
 //! The watches and recipes of the library do that by themselves. This module covers the single requests that a command
 //! sends between them.
+//!
+//! Under the name `etcdctl`, nothing is retried.
 
 use folkmoot_client::embedding::{self, Backoff};
 use folkmoot_client::{Error, ErrorKind};

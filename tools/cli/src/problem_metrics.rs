@@ -1,4 +1,6 @@
 //! The scan behind the metric `folkmoot_problems` of a member.
+//!
+//! It never runs on a thread of the server.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

@@ -1,4 +1,7 @@
 //! The agent's copy of the registry. This file performs no I/O; `follow` keeps the copy current, and `cache` saves it.
+//!
+//! A service's index grows exactly when the service changes. A query for a name that doesn't exist evicts no service.
+//! The cache loads only a state that the view once had.
 
 mod cache;
 mod checkpoint;

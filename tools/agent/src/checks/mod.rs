@@ -1,4 +1,6 @@
 //! Health checks: their definition, their schedule, and the status that follows from their results.
+//!
+//! Every connection passes `targets`, even after a redirect, and no target's response is published.
 
 mod finding;
 mod lanes;

@@ -1,4 +1,6 @@
 //! Divides the agent's memory and open files among its parts, and each part among its tenants (decision 50).
+//!
+//! A silent connection never keeps a new one out.
 
 mod connections;
 mod processor;

@@ -1,4 +1,6 @@
 //! The instances that this agent registers. The table in memory is the truth; the disk and the store follow it.
+//!
+//! A registration is on disk before it is acknowledged.
 
 mod directory;
 mod files;

@@ -1,4 +1,6 @@
 //! The aggregated discovery service of xDS, in the variant "state of the world".
+//!
+//! A slow client gets only the newest state.
 
 mod messages;
 mod requests;

@@ -2,6 +2,8 @@
 //!
 //! A child runs in a process group of its own, below a [`watchdog`]. Stopping it ends the whole group and, on Linux, also
 //! the descendants that have left the group, as `setsid` and `timeout` do.
+//!
+//! A lock's command never outlives its session.
 
 mod credentials;
 mod terminal;

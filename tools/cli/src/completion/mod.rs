@@ -4,6 +4,8 @@
 //! a tab before its description. If it fails, the shell completes file names.
 //!
 //! The scripts of clap_complete's dynamic engine are not used: the one for bash splits `HOST:PORT` into three words.
+//!
+//! Completion never prompts, prints an error, or offers a name that a shell would interpret.
 
 use std::ffi::OsString;
 use std::io::{self, Write as _};

@@ -1,4 +1,6 @@
 //! The file of named contexts: the endpoints and the credentials of each cluster that a person works with.
+//!
+//! A token goes only to the endpoints of its context, and is renewed under that context's lock.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;

@@ -3,6 +3,8 @@
 //! A list is a table with a header, unless `-w simple` selects bare lines. All other results of etcdctl's commands
 //! follow etcdctl, so existing scripts and habits keep working. `command_line::formats` lists the formats of each
 //! command.
+//!
+//! A note never blocks a long-running command.
 
 use std::io::{self, IsTerminal as _, Write as _};
 

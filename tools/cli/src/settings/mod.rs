@@ -1,5 +1,7 @@
 //! The settings of `serve`, named as in etcd. A single table drives the flags, the environment variables, the
 //! configuration file, the help text and `docs/reference/server-settings.md`.
+//!
+//! No error shows a secret of the cluster file.
 
 mod chosen;
 mod cluster_defaults;

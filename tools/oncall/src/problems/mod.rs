@@ -8,6 +8,7 @@
 //! - A round at an unchanged revision sends a few requests, and looks up only what has newly passed a threshold.
 //! - A source that fails or hangs becomes a problem of the kind `unchecked`, and hides no other source.
 //! - A round may be cancelled at any point. The next one then continues, or reads again.
+//! - An outage of the store is a problem, never an empty list.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

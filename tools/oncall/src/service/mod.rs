@@ -1,6 +1,8 @@
 //! One service with all that belongs to it, and the map of all services.
 //!
 //! Nothing is stored for this except the callees in each instance's record.
+//!
+//! Retiring a service deletes nothing that a process uses.
 
 mod health_history;
 mod map;

@@ -2,6 +2,8 @@
 //!
 //! No event is stored. Each follows from the changes of one revision, so all readers derive the same events in the same
 //! order. Only the events of members come from elsewhere: from the memory of each member.
+//!
+//! Only keys that the caller may read are read.
 
 mod event;
 mod follower;

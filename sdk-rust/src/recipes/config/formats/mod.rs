@@ -1,4 +1,6 @@
 //! Parses items, and builds one tree from them. Performs no I/O.
+//!
+//! An edit is parsed again, and refused unless only its value has changed.
 
 pub(super) mod edit;
 pub(super) mod invisible;

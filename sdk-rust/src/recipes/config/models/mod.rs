@@ -1,5 +1,7 @@
 //! The models that readers report: their settings, and their objections to a change (CF-29, decision 102). Performs no
 //! I/O. A model is untrusted input, so all work on it is bounded.
+//!
+//! A stored model has no secret's default. In doubt, a model accepts a value.
 
 mod conversions;
 pub(super) mod model;

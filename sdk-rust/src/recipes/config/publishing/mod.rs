@@ -1,4 +1,7 @@
 //! Writes and deletes releases, and waits for their readers.
+//!
+//! A wait succeeds only on confirmations. A full quota never deletes the running release, the stable one or the target
+//! of a rollback.
 
 pub(super) mod advice;
 pub(super) mod copy;

@@ -8,6 +8,8 @@
 //! ```
 //!
 //! `search` explores these rules exhaustively, and the Go SDK follows them through `release_rules.json`.
+//!
+//! The stable release never moves back.
 
 #[cfg(test)]
 mod search;

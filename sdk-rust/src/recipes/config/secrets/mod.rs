@@ -1,4 +1,6 @@
 //! Schemas, and the secrets that they mark: how those are found, hidden and encrypted. Sends no request.
+//!
+//! A secret is encrypted for exactly the recipients, and decrypts only in its config namespace and environment.
 
 pub(super) mod cipher;
 pub(super) mod encryption;

@@ -1,4 +1,7 @@
 //! Follows a configuration, and decides which release the application receives.
+//!
+//! Only an accepted configuration is cached or reported, and never a decrypted item. A failure is stored before the
+//! next reader restarts.
 
 mod batch_wait;
 pub(super) mod batches;

@@ -1,4 +1,6 @@
 //! The HTTP API: the discovery subset of Consul's, Prometheus' targets, metrics and health.
+//!
+//! A listing that breaks off never looks complete, and an invalid token file grants nothing.
 
 mod access;
 mod agent;

@@ -2,6 +2,8 @@
 //!
 //! The record of a node lists its instances. A request reads them all, and writes the difference in one transaction.
 //! Another client can damage or delete that record, so the view adds the instances that it fails to list.
+//!
+//! An instance that has a lease is never changed.
 
 mod node;
 
