@@ -6,10 +6,12 @@ use folkmoot_client::recipes::registry::{Health, Instance};
 use http::{HeaderValue, StatusCode};
 use serde_json::{Value, json};
 
+use super::paths::unknown;
 use super::query::{Blocking, Params};
+use super::response::{JSON, Response, TEXT, document, respond};
 use super::rows::{Check, CheckList, Rows, node_id};
 use super::selection::FilterText;
-use super::{Api, JSON, Response, TEXT, document, render, respond, unknown};
+use super::{Api, render};
 use crate::checks::severity;
 use crate::consul::filter::{Predicate, shape};
 use crate::error::{Error, Result};

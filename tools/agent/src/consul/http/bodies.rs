@@ -12,7 +12,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::listing::Streamed;
 use super::query::Blocking;
-use super::{Response, respond};
+use super::response::{Response, respond};
 use crate::error::{Error, Result};
 use crate::limits::{Account, Buffer, FairQueue, LIGHT_BYTES, Width};
 

@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use http::{HeaderValue, StatusCode};
 
+use super::Api;
 use super::bodies::{Encoded, Head};
 use super::query::{Blocking, Params};
-use super::{Api, Response};
+use super::response::Response;
 use crate::consul::kv::snapshot::{Selection, Snapshot};
 use crate::consul::kv::tree::COMPACTED;
 use crate::consul::kv::{Changes, HOLD_TIME, Store};

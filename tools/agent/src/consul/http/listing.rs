@@ -13,9 +13,10 @@ use hyper::body::Frame;
 use serde_json::json;
 use xxhash_rust::xxh3::Xxh3;
 
+use super::Api;
 use super::bodies::{Bodies, Content};
 use super::kv::row;
-use super::{Api, Body};
+use super::response::Body;
 use crate::consul::kv::Store;
 use crate::consul::kv::layout::Entry;
 use crate::consul::kv::tree::{Cursor, Page};

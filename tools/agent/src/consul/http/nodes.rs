@@ -7,8 +7,9 @@ use http::StatusCode;
 use tokio::time::timeout;
 
 use super::query::Params;
+use super::registrations::is_this_host;
 use super::scopes::Scopes;
-use super::{Api, STEP_TIME_MAX, is_this_host};
+use super::{Api, STEP_TIME_MAX};
 use crate::catalog::{Namespace, View, is_service_name};
 use crate::consul::outside::Writer;
 use crate::definition::outside::{Change, Request};

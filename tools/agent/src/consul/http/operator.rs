@@ -8,7 +8,8 @@ use http::StatusCode;
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
-use super::{Api, Response, STEP_TIME_MAX, document};
+use super::response::{Response, document};
+use super::{Api, STEP_TIME_MAX};
 use crate::error::{Error, Result};
 use crate::limits::{Account, Width};
 

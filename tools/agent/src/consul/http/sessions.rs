@@ -9,9 +9,11 @@ use serde_json::{Value, json};
 
 use super::bodies::{Content, Encoded, Head};
 use super::fresh::{FreshQuery, LastChange, with_index};
+use super::paths::unknown;
 use super::query::{Blocking, Params};
+use super::response::{JSON, Response, document};
 use super::txn::KvWriter;
-use super::{Api, JSON, Response, document, render, unknown};
+use super::{Api, render};
 use crate::consul::kv::layout::{Behavior, Folder, LOCK_DELAY_DEFAULT, NODE_CHECK, Session, decode, encode};
 use crate::consul::kv::snapshot::{Selection, Snapshot};
 use crate::consul::kv::{Caller, Changes, Store};

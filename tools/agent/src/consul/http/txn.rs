@@ -8,8 +8,9 @@ use serde_json::{Map, Value, json};
 
 use super::listing::{FIRST_PASS_TIME_MAX, Part, Style};
 use super::query::Params;
+use super::response::{JSON, Response, document, respond};
 use super::scopes::Scopes;
-use super::{Api, JSON, Response, document, render, respond};
+use super::{Api, render};
 use crate::consul::kv::layout::check_name;
 use crate::consul::kv::operations::{Operation, Refusal, Row, Verb};
 use crate::consul::kv::tree::{COMPACTED, Cursor};
