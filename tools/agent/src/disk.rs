@@ -2,9 +2,10 @@
 //!
 //! Each environment has a directory of its own, with the same layout, in `environments/NAME`.
 
+use std::ffi::OsStr;
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, BufReader, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -12,6 +13,7 @@ use std::time::{Duration, SystemTime};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use sha2::{Digest as _, Sha256};
+use tempfile::NamedTempFile;
 use tokio::sync::Mutex;
 
 use crate::error::{Error, Result};
@@ -88,6 +90,13 @@ pub fn create_folder(path: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(path)
 }
 
+/// Creates a temporary file that only its owner can read, because the headers of a check can contain credentials. Its
+/// name is fixed, so that it replaces the one that a crash has left.
+pub fn create_draft(folder: &Path, name: impl AsRef<OsStr>) -> io::Result<NamedTempFile> {
+    let _ = fs::remove_file(folder.join(name.as_ref()));
+    tempfile::Builder::new().prefix(&name).rand_bytes(0).tempfile_in(folder)
+}
+
 /// A folder of the data directory. It runs one write at a time.
 pub struct Folder {
     pub path: PathBuf,
@@ -97,8 +106,7 @@ pub struct Folder {
 impl Folder {
     /// Returns the file of a name, which may come from a client.
     pub fn file(&self, name: &str) -> PathBuf {
-        let hash: String =
-            Sha256::digest(name)[..NAME_HASH_BYTES].iter().map(|byte| format!("{byte:02x}")).collect();
+        let hash = base16ct::lower::encode_string(&Sha256::digest(name)[..NAME_HASH_BYTES]);
         self.path.join(hash + ".json")
     }
 
@@ -138,13 +146,10 @@ impl Folder {
                 return Ok(());
             }
 
-            let draft = self.path.join("draft");
-            // The headers of a check can contain credentials.
-            let mut file =
-                File::options().create(true).write(true).truncate(true).mode(0o600).open(&draft)?;
+            let (mut file, draft) = create_draft(&self.path, "draft")?.into_parts();
             file.write_all(&bytes)?;
             file.sync_data()?;
-            fs::rename(draft, path)?;
+            draft.persist(path)?;
         } else if path.try_exists()? {
             fs::remove_file(path)?;
         }
@@ -203,5 +208,18 @@ mod tests {
             disk.services.replace(&path, content).unwrap();
             assert_eq!(read::<i32>(&path), content);
         }
+    }
+
+    #[test]
+    fn a_write_keeps_the_stored_name_and_replaces_the_draft_of_a_crash() {
+        let root = tempfile::tempdir().unwrap();
+        let services = DataDir::open(root.path(), None).unwrap().services;
+        fs::write(services.path.join("draft"), "half").unwrap();
+
+        services.replace(&services.file("abc"), Some(1)).unwrap();
+
+        let files = fs::read_dir(&services.path).unwrap();
+        let names: Vec<_> = files.map(|file| file.unwrap().file_name()).collect();
+        assert_eq!(names, ["ba7816bf8f01cfea414140de5dae2223.json"]);
     }
 }

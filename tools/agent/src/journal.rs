@@ -2,13 +2,14 @@
 //!
 //! Each batch ends with a line `#CHECKSUM`. A reader stops before the first batch that is incomplete or damaged.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{self, BufRead, BufReader, BufWriter, Read as _, Seek as _, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
 use serde::Serialize;
 use xxhash_rust::xxh3::Xxh3;
+
+use crate::disk::{create_draft, create_folder};
 
 /// A longer line counts as damage.
 const LINE_BYTES_MAX: u64 = 16 << 20;
@@ -72,22 +73,18 @@ pub fn append(
 
 /// Replaces the journal atomically with one batch. A failure leaves the old one.
 pub fn replace(path: &Path, fill: impl FnOnce(&mut Batch) -> io::Result<()>) -> io::Result<Extent> {
-    if let Some(folder) = path.parent() {
-        crate::disk::create_folder(folder)?;
-    }
-
     let draft = path.with_extension("draft");
-    let write = || {
-        let file = File::options().create(true).write(true).truncate(true).mode(0o600).open(&draft)?;
-        let file = Batch::write(file, fill)?;
-        file.sync_data()?;
-        fs::rename(&draft, path)?;
+    let (folder, name) = draft.parent().zip(draft.file_name()).ok_or(io::ErrorKind::InvalidInput)?;
+    create_folder(folder)?;
 
-        let bytes = file.metadata()?.len();
-        Ok(Extent { first_batch_bytes: bytes, valid_bytes: bytes })
-    };
-    // On a full disk, the draft would take the room that registrations need.
-    write().inspect_err(|_| drop(fs::remove_file(&draft)))
+    // A failure removes the draft, which on a full disk would take the room that registrations need.
+    let (file, draft) = create_draft(folder, name)?.into_parts();
+    let file = Batch::write(file, fill)?;
+    file.sync_data()?;
+    draft.persist(path)?;
+
+    let bytes = file.metadata()?.len();
+    Ok(Extent { first_batch_bytes: bytes, valid_bytes: bytes })
 }
 
 /// Calls `visit` with each record of the valid batches.

@@ -147,7 +147,7 @@ impl Status {
 
 /// Returns 16 hexadecimal digits that stand for a text.
 pub(crate) fn short_hash(text: &str) -> String {
-    Sha256::digest(text)[..8].iter().map(|byte| format!("{byte:02x}")).collect()
+    base16ct::lower::encode_string(&Sha256::digest(text)[..8])
 }
 
 /// Returns ` --environment NAME` for a command in advice, or nothing without an environment.
@@ -243,4 +243,14 @@ pub async fn delete(store: &Client, name: &str) -> Result<Option<Status>> {
 /// Returns the number of running replicas.
 pub(crate) async fn count_replicas(link: &Link) -> Result<i64> {
     Ok(link.store.get(Get::prefix(format!("{}/", election(&link.name))).count_only()).await?.count)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_hash_in_stored_names_never_changes() {
+        assert_eq!(short_hash("abc"), "ba7816bf8f01cfea");
+    }
 }

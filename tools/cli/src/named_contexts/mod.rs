@@ -158,13 +158,14 @@ impl ContextsFile {
         }
 
         // The name is fixed, so that the tokens of an interrupted write do not outlast the next one.
-        let draft = self.sibling("new");
-        let _ = fs::remove_file(&draft);
-        let mut file = File::options().write(true).create_new(true).mode(FILE_MODE).open(&draft)?;
-        file.write_all(&json)?;
-        file.sync_all()?;
+        let path = self.sibling("new");
+        let _ = fs::remove_file(&path);
+        let name = path.file_name().unwrap_or_default();
+        let draft = tempfile::Builder::new().prefix(name).rand_bytes(0).tempfile_in(self.folder())?;
+        draft.as_file().write_all(&json)?;
+        draft.as_file().sync_all()?;
 
-        fs::rename(&draft, &self.0)?;
+        draft.persist(&self.0)?;
         File::open(self.folder())?.sync_all()
     }
 
