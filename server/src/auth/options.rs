@@ -4,8 +4,9 @@ use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use folkmoot_text::parse_duration;
+
 use super::jwt::Algorithm;
-use crate::config::parse_duration;
 
 /// Lifetime of a signed token if the `ttl` option is not set.
 const TTL_DEFAULT: Duration = Duration::from_secs(300);

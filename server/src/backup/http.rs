@@ -5,6 +5,7 @@ use std::io;
 use std::path::Path;
 use std::sync::LazyLock;
 
+use folkmoot_text::parse_duration;
 use object_store::client::{HttpClient, HttpConnector, HttpError, HttpRequest, HttpResponse, HttpService};
 use object_store::{ClientConfigKey, ClientOptions};
 use regex::bytes::{Captures, Regex};
@@ -12,7 +13,6 @@ use reqwest::{Proxy, redirect};
 use tokio_rustls::rustls::{self, CertificateError, ClientConfig};
 
 use super::CA_BUNDLE;
-use crate::config::parse_duration;
 
 /// Creates the clients of `object_store`.
 #[derive(Debug)]

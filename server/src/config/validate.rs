@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use folkmoot_core::limits;
+use folkmoot_text::parse_duration;
 
 use super::discovery::Discovery;
-use super::duration::parse_duration;
 use super::gates::Gate;
 use super::url::ServiceUrl;
 use super::{

@@ -5,8 +5,6 @@
 
 use std::time::Duration;
 
-use folkmoot_server::config;
-
 use crate::conventions::conventions;
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
@@ -56,12 +54,12 @@ impl Unit {
 /// Parses a duration in etcd's syntax. Under the name `folkmoot`, it may begin with whole days, as in `1d12h`.
 pub fn parse_duration(text: &str) -> Option<Duration> {
     let Some((days, rest)) = text.split_once('d').filter(|_| conventions().accepts_guesses) else {
-        return config::parse_duration(text);
+        return folkmoot_text::parse_duration(text);
     };
 
     // The small type keeps a deadline from overflowing.
     let days: u16 = days.parse().ok()?;
-    let rest = if rest.is_empty() { Duration::ZERO } else { config::parse_duration(rest)? };
+    let rest = if rest.is_empty() { Duration::ZERO } else { folkmoot_text::parse_duration(rest)? };
     Some(DAY * u32::from(days) + rest)
 }
 

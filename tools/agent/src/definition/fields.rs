@@ -263,34 +263,11 @@ fn from_nanoseconds(nanoseconds: f64) -> Option<Duration> {
 
 /// Parses a duration in Go's syntax, such as `1m30s` or `.5s`. A negative one becomes zero.
 pub(crate) fn parse_duration(text: &str) -> Option<Duration> {
-    let sign = if text.starts_with('-') { -1.0 } else { 1.0 };
-    let mut rest = text.strip_prefix(['-', '+']).unwrap_or(text);
-    if rest == "0" {
-        return Some(Duration::ZERO);
-    }
-
-    let is_numeric = |letter: char| letter.is_ascii_digit() || letter == '.';
-    let mut nanoseconds = 0.0;
-    loop {
-        let number_end = rest.find(|letter| !is_numeric(letter))?;
-        let (number, tail) = rest.split_at(number_end);
-        let unit_end = tail.find(is_numeric).unwrap_or(tail.len());
-        let (unit, tail) = tail.split_at(unit_end);
-        let unit = match unit {
-            "ns" => Duration::from_nanos(1),
-            "us" | "\u{b5}s" | "\u{3bc}s" => Duration::from_micros(1),
-            "ms" => Duration::from_millis(1),
-            "s" => Duration::from_secs(1),
-            "m" => Duration::from_secs(60),
-            "h" => Duration::from_secs(3600),
-            _ => return None,
-        };
-
-        nanoseconds += number.parse::<f64>().ok()? * unit.as_nanos() as f64;
-        if tail.is_empty() {
-            return from_nanoseconds(sign * nanoseconds);
+    match text.strip_prefix('-') {
+        Some(amount) if !amount.starts_with('+') => {
+            folkmoot_text::parse_duration(amount).map(|_| Duration::ZERO)
         }
-        rest = tail;
+        _ => folkmoot_text::parse_duration(text),
     }
 }
 
@@ -312,7 +289,7 @@ mod tests {
         {
             assert_eq!(parse_duration(text), Some(Duration::from_millis(milliseconds)), "{text}");
         }
-        for text in ["", "10", "s", ".s", "1M", "1d", "1 s", "1e3s", "1s1", "9999999h"] {
+        for text in ["", "10", "s", ".s", "1M", "1d", "1 s", "1e3s", "1s1", "-+1s", "--1s", "9999999h"] {
             assert_eq!(parse_duration(text), None, "{text}");
         }
     }

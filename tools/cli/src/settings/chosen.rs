@@ -3,7 +3,8 @@
 use std::collections::HashMap;
 use std::path::Path;
 
-use folkmoot_server::config::{Config, REQUEST_BYTES_MAX, parse_duration};
+use folkmoot_server::config::{Config, REQUEST_BYTES_MAX};
+use folkmoot_text::parse_duration;
 
 use super::cluster_defaults::{self, CLUSTER_FILE};
 use super::cluster_file::ClusterFile;

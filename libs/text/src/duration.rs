@@ -1,4 +1,4 @@
-//! Durations in the syntax of etcd's flags.
+//! Durations in Go's syntax, which etcd's flags and Consul's API use.
 
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ pub fn parse_duration(text: &str) -> Option<Duration> {
         rest = &rest[unit_bytes..];
     }
 
-    // Match etcd, where Go limits a duration to about 292 years.
+    // Go limits a duration to about 292 years.
     (nanos <= i64::MAX as f64).then(|| Duration::from_nanos(nanos.round() as u64))
 }
 
@@ -50,6 +50,8 @@ mod tests {
         assert_eq!(parse_duration("1h30m"), Some(Duration::from_secs(5400)));
         assert_eq!(parse_duration("250ms"), Some(Duration::from_millis(250)));
         assert_eq!(parse_duration("1.5s"), Some(Duration::from_millis(1500)));
+        assert_eq!(parse_duration(".5s"), Some(Duration::from_millis(500)));
+        assert_eq!(parse_duration("+1m30.s"), Some(Duration::from_secs(90)));
         assert_eq!(parse_duration("0"), Some(Duration::ZERO));
     }
 
