@@ -6,8 +6,6 @@ mod filters;
 mod includes;
 mod limit;
 mod lists;
-#[cfg(test)]
-mod meaning_tests;
 mod namespace;
 mod operators;
 mod owner;
@@ -15,6 +13,8 @@ mod predicates;
 mod rewrite;
 mod sources;
 mod templates;
+#[cfg(test)]
+mod tests;
 mod values;
 
 use std::collections::BTreeSet;

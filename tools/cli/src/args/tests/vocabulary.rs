@@ -6,7 +6,7 @@ use clap::error::ErrorKind;
 use clap::{Arg, Command, CommandFactory as _};
 use folkmoot_client::Session;
 
-use super::Cli;
+use crate::args::Cli;
 use crate::command_line::vocabulary::{SYNONYMS, VERBS, placeholder};
 use crate::command_line::{canonical_line, parse};
 

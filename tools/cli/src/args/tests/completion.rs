@@ -4,7 +4,7 @@ use std::ffi::OsString;
 
 use clap::CommandFactory as _;
 
-use super::Cli;
+use crate::args::Cli;
 use crate::completion::candidates;
 
 fn completed(line: &str) -> Option<String> {
