@@ -140,12 +140,12 @@ def expand_nav(entry, config, files):
     if entry in REFERENCES.values():
         return entry
     if entry.endswith("/"):
-        pages = sorted((ROOT / "docs" / entry).glob("*.md"))
-        titles = [re.search(r"^# (?:\d+\. )?(.*)", page.read_text(), re.MULTILINE)[1] for page in pages]
-        rows = [f"| {int(page.name[:4])} | [{title}]({page.name}) |" for page, title in zip(pages, titles)]
-        index = "\n".join([f"# {entry[:-1].capitalize()}", "", "| | decision |", "|--:|---|", *rows])
-        files.append(File.generated(config, f"{entry}README.md", content=index))
-        return [{"Index": f"{entry}README.md"}, *(entry + page.name for page in pages)]
+        pages = sorted(page.name for page in (ROOT / "docs" / entry).glob("*.md") if page.name != "README.md")
+        index = (ROOT / "docs" / entry / "README.md").read_text()
+        for page in pages:
+            if f"({page})" not in index:
+                log.warning(f"docs/{entry}README.md: the index doesn't list {page}")
+        return [{"Index": f"{entry}README.md"}, *(entry + page for page in pages)]
     path = site_path(posixpath.normpath(f"docs/{entry}"))
     if not files.get_file_from_path(path):
         log.warning(f"mkdocs.yml: nav lists a file that is missing or not tracked: {entry}")

@@ -1,5 +1,5 @@
 //! The rules of bootstrap and of `--initial-cluster-state auto`, for the server and the simulator. See
-//! `docs/decisions/0041-auto.md`.
+//! `docs/decisions/0041-automatic-membership.md`.
 //!
 //! A process without data is a [`Newcomer`]. It takes its initial member id only if no initial member has ever voted.
 //! Otherwise it offers a new id, which the members add with [`replace`].

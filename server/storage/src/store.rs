@@ -1,7 +1,7 @@
 //! A member's store: its data directory, database and log, taken together.
 //!
 //! Missing is not new. A store is either created whole, or read and checked before its first byte changes. Every start
-//! and every offline command goes through this module; see `docs/decisions/0025-missing-is-not-new.md`.
+//! and every offline command goes through this module; see `docs/decisions/0025-data-directory-checks.md`.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
