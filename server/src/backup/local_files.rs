@@ -7,7 +7,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::Result;
 use super::envelope::Key;
-use super::schedule::in_time;
+use super::threads::in_time;
 use crate::config::{BackupUrl, Backups, ConfigError};
 
 /// The variable that names the authorities of a bucket.

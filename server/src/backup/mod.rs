@@ -30,6 +30,7 @@ mod schedule;
 mod standby;
 #[cfg(test)]
 mod tests;
+mod threads;
 
 pub(crate) use capture::{begin_history, marks, unchecked_revision};
 pub use catalogue::{Cluster, History, Object, Range, Target};

@@ -9,7 +9,7 @@ use std::time::Duration;
 use folkmoot_core::limits::RECOVERY_REVISION_BUMP;
 
 use super::catalogue::REVISION_PREFIX;
-use super::schedule::in_time;
+use super::threads::in_time;
 use super::{History, Repository, Result};
 use crate::config::Backups;
 

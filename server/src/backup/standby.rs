@@ -9,7 +9,7 @@ use std::time::Duration;
 use folkmoot_proto::etcdserverpb::BackupSetup;
 use sha2::{Digest as _, Sha256};
 
-use super::schedule::on_thread;
+use super::threads::on_thread;
 use super::{Repository, Result};
 use crate::member::NodeHandle;
 

@@ -5,7 +5,9 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::{Schedule, newest_full_ms, newest_successor, on_thread};
+use super::Schedule;
+use super::cursor::{newest_full_ms, newest_successor};
+use crate::backup::threads::on_thread;
 use crate::backup::{History, Result, Target};
 use crate::config::BackupUrl;
 use crate::member::NodeHandle;

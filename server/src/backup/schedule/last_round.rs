@@ -11,7 +11,9 @@ use folkmoot_storage::Database;
 use folkmoot_storage::archive::RowSource;
 use parking_lot::Mutex;
 
-use super::{Captured, Round, Savable, Schedule, in_time};
+use super::Schedule;
+use super::round::{Captured, Round, Savable};
+use crate::backup::threads::in_time;
 use crate::backup::{History, Repository, Result, Target, capture};
 use crate::config::Backups;
 use crate::member::NodeHandle;

@@ -4,35 +4,27 @@
 //! is written from the same view, so that the change files before and after it fit. Rounds go on during its upload.
 
 mod audit;
+mod cursor;
 mod last_round;
+mod round;
+mod upload;
 
-use std::fs::File;
-use std::io::{self, Seek as _};
-use std::path::PathBuf;
 use std::pin::pin;
-use std::sync::{Arc, Weak, mpsc};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use folkmoot_core::apply::meta::Applied;
-use folkmoot_core::cluster::Member;
-use folkmoot_core::env::WriteBatch;
-use folkmoot_core::mvcc::gc;
-use folkmoot_core::scrub::Part;
-use folkmoot_core::types::{LogIndex, MemberId};
-use folkmoot_core::wal::LogPoint;
 use folkmoot_proto::etcdserverpb::BackupStatus;
 use folkmoot_proto::folkmootpb::BackUpResponse;
-use folkmoot_storage::Database;
-use folkmoot_storage::archive::{ArchiveHeader, RowSource, write_archive};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
+use self::cursor::Cursor;
 pub(crate) use self::last_round::LastRound;
-use super::capture::{self, Changes};
-use super::catalogue::{BEHIND_PREFIX, Point, Start, consent};
-use super::{BackupError, Cluster, History, KeyDigest, Object, Repository, Result, Target, envelope};
+use self::round::{Captured, Round, Savable, Uploaded};
+use super::catalogue::Point;
+use super::threads::{on_thread, panicked, spawn};
+use super::{BackupError, History, KeyDigest, Object, Repository, Result};
 use crate::config::{Backups, ConfigError};
-use crate::limits::CopyWriter;
 use crate::member::{BackupRequest, NodeHandle};
 
 /// Pause between two checks for leadership, requests and due work.
@@ -41,8 +33,6 @@ const POLL: Duration = Duration::from_millis(50);
 const ROUND_INTERVAL: Duration = Duration::from_secs(10);
 /// A round counts as failed each time that it lasts this long. A call to a network file system cannot be cancelled.
 const ROUND_TIME_MAX: Duration = Duration::from_secs(60);
-/// A backup from further in the future was written under a wrong clock, and does not postpone the next one.
-const CLOCK_SKEW_MS: i64 = 60_000;
 /// A failed full backup is followed by a pause of this multiple of its duration, so that futile attempts take at most a
 /// fifth of the time.
 const RETRY_PAUSE_FACTOR: u32 = 4;
@@ -81,37 +71,11 @@ pub(crate) async fn request(node: &NodeHandle) -> std::result::Result<BackUpResp
         .unwrap_or_else(|_| Err("member is not the leader: repeat the request at the leader".into()))
 }
 
-/// The end of the backups at the destination, as far as this leader has listed or written them.
-struct Cursor {
-    /// Name and marks, without objects.
-    history: History,
-    /// The state that the next change file continues, unless only a full backup can follow.
-    last: Option<Object>,
-    /// The full backup that the change files need.
-    base: Option<Object>,
-    /// Leases and users in that state, if this leader has read them.
-    tables: Option<WriteBatch>,
-    /// The newest state that can be restored, with the last time at which it is known to have been current.
-    restorable: Option<Object>,
-    /// Time of the newest full backup.
-    full_ms: i64,
-    /// The newest history that supersedes this one.
-    successor: Option<Successor>,
-}
-
 /// A full backup in progress.
 struct Upload {
     result: oneshot::Receiver<Result<Uploaded>>,
     requests: Vec<BackupRequest>,
     began: Instant,
-}
-
-/// A full backup that was uploaded and read back.
-struct Uploaded {
-    path: String,
-    object: Object,
-    /// The outcome of the deletion of old backups after it.
-    pruned: Result<()>,
 }
 
 /// Writes the backups while this member leads.
@@ -424,45 +388,6 @@ impl Schedule {
     }
 }
 
-/// The backups that a member can write without passing on known damage.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Savable {
-    All,
-    /// Stored keys are damaged. A full backup would evict the intact ones, and any revision up to this one may lack
-    /// a key.
-    ChangesAfter(i64),
-}
-
-impl Savable {
-    /// Fails if the member must save nothing.
-    fn of(node: &NodeHandle) -> Result<Self> {
-        if node.status().corrupt() {
-            return Err("member is corrupt".into());
-        }
-        let Some(damage) = node.disk().damage().current() else { return Ok(Self::All) };
-        // Only the scrub reads the rows of users and leases in a running member.
-        match damage.scrubbed_part().unwrap_or(Part::Versions) {
-            Part::Versions | Part::History => Ok(Self::ChangesAfter(node.disk().damage().revision_at_start)),
-            // A change file can replace these tables as a whole.
-            Part::Access | Part::Leases => {
-                Err("the scrub reports damage in users or leases: run 'folkmoot inspect'".into())
-            }
-        }
-    }
-}
-
-/// A history that supersedes the cluster's own.
-struct Successor {
-    name: String,
-    /// Its cluster and revisions, by which an operator tells which side has the right data.
-    summary: String,
-}
-
-fn newest_successor(history: &History, listing: &[History]) -> Option<Successor> {
-    let newest = history.successors(listing).pop()?;
-    Some(Successor { name: newest.name.clone(), summary: newest.summary() })
-}
-
 /// Waits for a round, and reports a failure after each [`ROUND_TIME_MAX`] that it takes.
 async fn watched(node: &NodeHandle, round: impl Future<Output = Result<()>>) -> Result<()> {
     let mut round = pin!(round);
@@ -490,327 +415,5 @@ fn fail(node: &NodeHandle, error: &BackupError, requests: Vec<BackupRequest>) {
     for request in requests {
         // Fails if the client has cancelled its call.
         let _ = request.send(Err(error.to_string()));
-    }
-}
-
-/// Starts a thread that no shutdown waits for, because the destination may hang.
-fn spawn(work: impl FnOnce() + Send + 'static) -> io::Result<()> {
-    std::thread::Builder::new().name("backup".into()).spawn(work).map(drop)
-}
-
-/// Runs `work` on a new thread, and waits for its result.
-pub(super) async fn on_thread<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T> + Send + 'static,
-) -> Result<T> {
-    let (sender, receiver) = oneshot::channel();
-    spawn(move || drop(sender.send(work())))?;
-    receiver.await.map_err(panicked)?
-}
-
-/// Runs `work` on a new thread, and blocks for at most `limit`. The work may go on after a timeout.
-pub(super) fn in_time<T: Send + 'static>(
-    limit: Duration,
-    work: impl FnOnce() -> Result<T> + Send + 'static,
-) -> Result<T> {
-    let (sender, receiver) = mpsc::channel();
-    spawn(move || drop(sender.send(work())))?;
-    receiver.recv_timeout(limit).map_err(|_| format!("backup did not finish in time timeout={limit:?}"))?
-}
-
-fn panicked<E>(_: E) -> BackupError {
-    "thread panicked".into()
-}
-
-/// The inputs of the thread that reads the engine.
-struct Round {
-    repository: Arc<Repository>,
-    settings: Backups,
-    history: String,
-    members: Arc<Vec<Member>>,
-    member_id: MemberId,
-    spool: PathBuf,
-    cancel_token: Weak<()>,
-    /// Age of the newest full backup at which another is due; `None` if none may begin.
-    full_after: Option<Duration>,
-    savable: Savable,
-}
-
-/// The result of reading the engine.
-struct Captured {
-    /// Holds once `marks` and `changes` are uploaded.
-    cursor: Cursor,
-    marks: Vec<u64>,
-    cluster: Cluster,
-    changes: Option<Spooled>,
-    time_ms: i64,
-    /// The full backup that the thread goes on to write.
-    full: Option<Object>,
-}
-
-/// An object in an unlinked file.
-struct Spooled(Object, File);
-
-impl Round {
-    /// Captures the changes, and sends them to `captured_sender`. If a full backup is due, then writes it from the same
-    /// view, uploads it, deletes expired backups, and sends the outcome to `result_sender`. A send fails only if the
-    /// schedule no longer waits for it.
-    fn run(
-        self,
-        engine: Arc<dyn Database>,
-        cursor: Option<Cursor>,
-        listing: Vec<History>,
-        captured_sender: oneshot::Sender<Result<Captured>>,
-        result_sender: oneshot::Sender<Result<Uploaded>>,
-    ) {
-        folkmoot_storage::lower_thread_priority();
-        let view = engine.view();
-        let captured = self.capture(&*view, cursor, listing, jiff::Timestamp::now().as_millisecond());
-        let full = match &captured {
-            Ok(Captured { full: Some(object), cursor, .. }) => Some((*object, cursor.history.clone())),
-            _ => None,
-        };
-        drop(captured_sender.send(captured));
-        let Some((object, history)) = full else { return };
-
-        // The full backup runs at an even lower priority.
-        folkmoot_storage::thread::lower_current_thread();
-        let spooled = self.spool(&*view, object);
-        // The upload may hang, and must not keep the engine open.
-        drop(view);
-        drop(engine);
-
-        let saved = spooled.and_then(|spooled| self.repository.upload(&history, spooled));
-        let result = match saved {
-            Ok(object) => {
-                let pruned = self.prune(&history.name, &object);
-                Ok(Uploaded { path: history.path(object), object, pruned })
-            }
-            Err(error) => Err(error),
-        };
-        drop(result_sender.send(result));
-    }
-
-    /// Spools the changes since `cursor`, and decides whether a full backup is due. Without a cursor, finds one in
-    /// `listing`.
-    fn capture(
-        &self,
-        view: &dyn RowSource,
-        cursor: Option<Cursor>,
-        listing: Vec<History>,
-        time_ms: i64,
-    ) -> Result<Captured> {
-        let applied = view.applied()?;
-        let marks = capture::marks(view, &self.members)?;
-        let fingerprint = |revision| capture::fingerprint(view, revision, self.repository.keys.first());
-        let mut cursor = match cursor {
-            Some(cursor) => cursor,
-            None => Cursor::find(listing, self, &marks, view, time_ms, fingerprint)?,
-        };
-
-        let writes_change_files = !self.settings.changes_interval.is_zero();
-        let collected_revision = gc::load(&view.meta()?)?.map_or(0, |scan| scan.to);
-        // Once garbage collection has passed the last saved revision, only a full backup can follow.
-        let lacks_rows = cursor.last.is_some_and(|last| collected_revision > last.revision);
-        if !writes_change_files || lacks_rows {
-            cursor.last = None;
-        }
-
-        let point = Point { index: applied.index.0, fingerprint: fingerprint(applied.revision)? };
-        let mut current_state = Object { revision: applied.revision, time_ms, bytes: 0, point, start: None };
-        let mut changes = None;
-        match cursor.last {
-            Some(last) if last.point.index < point.index => {
-                if matches!(self.savable, Savable::ChangesAfter(revision) if last.revision < revision) {
-                    return Err(
-                        "the scrub reports damage, which unsaved writes may have: run 'folkmoot inspect'"
-                            .into(),
-                    );
-                }
-
-                let first = last.revision + 1;
-                let tables = capture::tables(view)?;
-                let rows = Changes::new(view, first, cursor.tables.as_ref(), &tables)?;
-                let object = Object { start: Some(Start { first, base: last.point }), ..current_state };
-                changes = Some(self.spool(&rows, object)?);
-                cursor.last = Some(current_state);
-                cursor.tables = Some(tables);
-            }
-            // Nothing was applied since `last`. Keep its point, because a compaction may have removed the row of the
-            // fingerprint meanwhile.
-            Some(last) => current_state.point = last.point,
-            // There is no saved state that a change file could continue.
-            None => {}
-        }
-
-        let age = Duration::from_millis((time_ms - cursor.full_ms).max(0).unsigned_abs());
-        let needs_base = writes_change_files && cursor.last.is_none();
-        let is_due = self.full_after.is_some_and(|limit| age >= limit || needs_base);
-        let cluster = Cluster::new(&applied, &self.members);
-        let full = (is_due && self.savable == Savable::All).then_some(current_state);
-        Ok(Captured { cursor, marks, cluster, changes, time_ms, full })
-    }
-
-    /// Writes `rows` as a sealed archive into an unlinked file. Returns the object with its size, and the rewound file.
-    fn spool(&self, rows: &dyn RowSource, object: Object) -> Result<Spooled> {
-        let mut file = File::options().read(true).write(true).create_new(true).open(&self.spool)?;
-        std::fs::remove_file(&self.spool)?;
-
-        let Applied { cluster_id, revision, term, .. } = rows.applied()?;
-        let applied = LogPoint { index: LogIndex(object.point.index), term };
-        let header = ArchiveHeader { cluster_id, member_id: self.member_id, revision, applied };
-        // The writer still checks the free space as the file grows.
-        let expected_bytes = 0;
-        let mut out = CopyWriter::new(&file, self.cancel_token.clone(), expected_bytes)?;
-        envelope::seal(&mut out, self.repository.keys.first(), &object.to_string(), |mut content| {
-            let summary = write_archive(rows, &mut content, &header)
-                .map_err(|error| BackupError::of_own_rows(&error))?;
-            Ok(content.write_all(&summary.sha256)?)
-        })?;
-
-        let bytes = file.stream_position()?;
-        file.rewind()?;
-        Ok(Spooled(Object { bytes, ..object }, file))
-    }
-
-    /// Deletes the expired objects and abandoned uploads of the history `name`, now that `verified` was read back.
-    fn prune(&self, name: &str, verified: &Object) -> Result<()> {
-        let listing = self.repository.list()?;
-        let history = listing.into_iter().find(|history| history.name == name).unwrap_or_default();
-
-        let destination = &self.repository.destination;
-        let failed = |error| self.repository.failed("delete old backups", name, error);
-        for object in history.expired(&self.settings.keep, verified) {
-            destination.delete(&history.path(object)).map_err(failed)?;
-        }
-        destination.delete_abandoned(name).map_err(failed)
-    }
-}
-
-impl Cursor {
-    /// Finds the end of this cluster's history in a listing, or begins a new history.
-    fn find(
-        listing: Vec<History>,
-        round: &Round,
-        marks: &[u64],
-        view: &dyn RowSource,
-        now_ms: i64,
-        fingerprint: impl Fn(i64) -> Result<u64>,
-    ) -> Result<Self> {
-        let applied = view.applied()?;
-
-        // Backups are ahead of a cluster whose disks were put back to an earlier state. It must not expire them.
-        let is_ahead =
-            |object: &Object| object.point.index > applied.index.0 || object.revision > applied.revision;
-        let candidates =
-            listing.iter().filter(|history| history.has_mark(marks) && !history.objects.iter().any(is_ahead));
-        // Such a cluster can catch up with other writes. It then has another row at the last saved revision.
-        let has_diverged = |last: &Object| {
-            let differs = |own_fingerprint| capture::rows_differ(own_fingerprint, last.point.fingerprint);
-            last.revision > applied.compact_revision && fingerprint(last.revision).is_ok_and(differs)
-        };
-        let candidates = candidates.filter(|history| !history.objects.last().is_some_and(has_diverged));
-
-        // A copy of a data directory has the same marks, and writes a history of its own. Its position can overtake
-        // that of the original, so rank by the name of the last round's history, then content, and position last.
-        let own_history = candidates.max_by_key(|history| {
-            let last = history.objects.last();
-            let has_last_write =
-                last.is_some_and(|last| fingerprint(last.revision).ok() == Some(last.point.fingerprint));
-            (history.name == round.history, has_last_write, last.map(|last| last.point.index))
-        });
-        let mut history = own_history.cloned().unwrap_or_else(|| History::new(now_ms, rand::random()));
-
-        // A bump compacts the store, so all revisions since a recovery are above the compacted one.
-        let first_revision = applied.compact_revision.max(0);
-        // The cluster may lack the writes of other histories above `start`. After a forced start that saw no backups,
-        // that is the revision before the bump, which must not hide that the member was behind.
-        let start = capture::unchecked_revision(view)?.unwrap_or(first_revision);
-        let others = || listing.iter().filter(|other| other.name != round.history);
-        // A new history records that it may lack the writes of others, unless the operator has abandoned those.
-        if own_history.is_none() && others().any(|other| other.exceeds(start)) {
-            let is_abandoned =
-                consent(others()).is_some_and(|value| value == round.settings.abandoned_history);
-            history.behind = (!is_abandoned).then_some(start);
-        }
-        if own_history.is_none() && others().any(|other| other.exceeds(first_revision)) {
-            tracing::warn!(
-                "this cluster did not start above the revisions at --backup-to, so fencing tokens may repeat: to avoid \
-                 that, restore from that URL, or with a larger --bump-revision"
-            );
-        }
-
-        let successor = newest_successor(&history, &listing);
-        let chain = history.chain(Target::Newest).unwrap_or_default();
-        // Change files continue the chain only if this store has the same row at its end, and uses the same key.
-        let last = match chain.last().copied() {
-            Some(last) if fingerprint(last.revision)? == last.point.fingerprint => Some(last),
-            _ => None,
-        };
-
-        let restorable = history.newest_restorable();
-        let full_ms = newest_full_ms(&history, now_ms);
-        history.objects = Vec::new();
-        Ok(Self { history, last, base: chain.first().copied(), tables: None, restorable, full_ms, successor })
-    }
-}
-
-/// Returns the time of the newest full backup; 0 for none.
-fn newest_full_ms(history: &History, now_ms: i64) -> i64 {
-    let times = history.objects.iter().filter(|object| object.is_full()).map(|full| full.time_ms);
-    // A backup from the future was written under a wrong clock, and must not postpone the next one.
-    times.filter(|time_ms| *time_ms <= now_ms + CLOCK_SKEW_MS).max().unwrap_or(0)
-}
-
-impl Repository {
-    fn check_exists(&self, path: &str) -> Result<()> {
-        self.destination
-            .check_exists(path)
-            .map_err(|error| self.failed("find the last full backup", path, error))
-    }
-
-    /// Writes the empty objects that identify the cluster, unless the history has them.
-    fn mark(&self, history: &mut History, marks: &[u64], cluster: Cluster) -> Result<()> {
-        let put = |path: String| {
-            self.destination
-                .put(&path, &mut io::empty(), 0)
-                .map_err(|error| self.failed("upload a backup", &path, error))
-        };
-
-        // This comes first, because a later leader continues any history that has a mark.
-        if let Some(revision) = history.behind
-            && history.marks.is_empty()
-        {
-            put(history.path(format!("{BEHIND_PREFIX}{revision}")))?;
-        }
-        for &mark in marks {
-            if history.marks.insert(mark) {
-                put(history.mark_path(mark))?;
-            }
-        }
-        if history.cluster.as_ref().is_none_or(|known| known.members != cluster.members) {
-            put(history.path(cluster.name()))?;
-            history.cluster = Some(cluster);
-        }
-        Ok(())
-    }
-
-    /// Uploads an object. A full backup is read back, and deleted if it is unusable, so that no restore selects it.
-    fn upload(&self, history: &History, Spooled(object, mut file): Spooled) -> Result<Object> {
-        let path = history.path(object);
-        self.destination
-            .put(&path, &mut file, object.bytes)
-            .map_err(|error| self.failed("upload a backup", &path, error))?;
-        drop(file);
-
-        if object.is_full()
-            && let Err(error) = self.verify(history, &object, &drop)
-        {
-            if !error.is_outage {
-                // The caller receives the error of the verification, even if this fails too.
-                let _ = self.destination.delete(&path);
-            }
-            return Err(error);
-        }
-        Ok(object)
     }
 }
