@@ -51,8 +51,8 @@ impl ClusterCa {
     pub fn generate(previous: Option<&Self>) -> Result<Self, TlsError> {
         let key = KeyPair::generate()?;
         // Clients find an issuer by its name, so each CA needs its own.
-        let suffix =
-            String::from_iter(key.der_bytes().iter().rev().take(4).map(|byte| format!("{byte:02x}")));
+        let last_bytes: Vec<u8> = key.der_bytes().iter().rev().take(4).copied().collect();
+        let suffix = base16ct::lower::encode_string(&last_bytes);
 
         let mut params = valid_for(CertificateParams::default(), SystemTime::now(), CA_LIFETIME);
         params.distinguished_name = DistinguishedName::new();

@@ -1,8 +1,8 @@
 //! Generates self-signed server certificates.
 
-use std::fs::{self, DirBuilder, OpenOptions};
+use std::fs::{self, DirBuilder, Permissions};
 use std::io::{self, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -90,15 +90,14 @@ fn create(dir: &Path, hosts: &[String], valid: Duration) -> io::Result<()> {
 
 /// Replaces a file atomically, so that no reader finds half of it.
 fn write(dir: &Path, name: &str, text: &str, mode: u32) -> io::Result<()> {
-    let temp = dir.join(format!("{name}.new"));
-    if let Err(error) = fs::remove_file(&temp)
-        && error.kind() != io::ErrorKind::NotFound
-    {
-        return Err(error);
-    }
+    // The name is fixed, so that the key of an interrupted write doesn't outlast the next one.
+    let draft_name = format!("{name}.new");
+    let _ = fs::remove_file(dir.join(&draft_name));
 
-    let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(&temp)?;
+    let mut builder = tempfile::Builder::new();
+    builder.prefix(&draft_name).rand_bytes(0).permissions(Permissions::from_mode(mode));
+    let (mut file, draft) = builder.tempfile_in(dir)?.into_parts();
     file.write_all(text.as_bytes())?;
     file.sync_all()?;
-    fs::rename(temp, dir.join(name))
+    Ok(draft.persist(dir.join(name))?)
 }

@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, BufRead as _, BufReader, BufWriter, Write as _};
 use std::net::SocketAddr;
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
@@ -24,7 +23,6 @@ const SHARES_MIN: usize = 10;
 const ACCOUNTS_WITH_ADDRESSES_MAX: usize = 256;
 /// The same for users. It bounds the memory, because certificates can name any number of them.
 const ACCOUNTS_MAX: usize = 16_384;
-const OWNER_ONLY_MODE: u32 = 0o600;
 
 // JSON escapes the quotes within a text, so a caller cannot forge these patterns. A parser would be too slow for a flood.
 static USER: LazyLock<Finder<'_>> = LazyLock::new(|| Finder::new(r#""user":"#));
@@ -103,8 +101,6 @@ pub(super) fn keep_shares(log: &Path, expired: &[PathBuf]) {
     let draft = log.with_extension("kept-draft");
     if let Err(error) = merge(&kept, &draft, expired, KEPT_BYTES_MAX) {
         tracing::error!(%error, path = %kept.display(), "cannot keep the lines of expired audit files, check the disk");
-        // The draft may not exist.
-        let _ = fs::remove_file(draft);
     }
 }
 
@@ -132,7 +128,10 @@ fn merge(kept: &Path, draft: &Path, expired: &[PathBuf], capacity_bytes: usize) 
     let share_bytes = sizes.share_bytes(capacity_bytes);
     let busiest = sizes.0.iter().max_by_key(|(_, bytes)| **bytes).map(|(account, _)| account.tenant.clone());
 
-    let file = File::options().create(true).write(true).truncate(true).mode(OWNER_ONLY_MODE).open(draft)?;
+    // The name is fixed, so that a crash leaves at most one draft.
+    let _ = fs::remove_file(draft);
+    let (folder, name) = draft.parent().zip(draft.file_name()).ok_or(io::ErrorKind::InvalidInput)?;
+    let (file, draft) = tempfile::Builder::new().prefix(name).rand_bytes(0).tempfile_in(folder)?.into_parts();
     let mut output = BufWriter::new(file);
     let mut removed_lines = 0_u64;
     for_each_line(&sources, |line| {
@@ -146,7 +145,7 @@ fn merge(kept: &Path, draft: &Path, expired: &[PathBuf], capacity_bytes: usize) 
         Ok(())
     })?;
     output.into_inner()?.sync_all()?;
-    fs::rename(draft, kept)?;
+    draft.persist(kept)?;
 
     if removed_lines > 0
         && let Some(busiest) = busiest

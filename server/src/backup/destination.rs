@@ -2,7 +2,7 @@
 
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Read};
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -11,13 +11,13 @@ use crate::config::BackupUrl;
 
 /// Bytes between two syncs. A larger sync would delay those of the log, if both share a disk.
 const SYNC_BYTES: u64 = 1 << 20;
-/// A file that is being written has a random number between these two parts of its name.
+/// A file that is being written has random characters between these two parts of its name.
 const PARTIAL_PREFIX: &str = "upload-";
 const PARTIAL_SUFFIX: &str = ".part";
+const PARTIAL_RANDOM_CHARS: usize = 16;
 /// A partial file without a write for this long was left by a crash.
 const ABANDONED_AFTER: Duration = Duration::from_secs(3600);
 const OWNER_ONLY_DIR_MODE: u32 = 0o700;
-const OWNER_ONLY_FILE_MODE: u32 = 0o600;
 
 /// The kind of the errors of a destination that is overloaded or unreachable.
 pub(super) const OUTAGE: io::ErrorKind = io::ErrorKind::ResourceBusy;
@@ -110,26 +110,19 @@ impl Destination for Directory {
     fn put(&self, path: &str, content: &mut dyn Read, _: u64) -> io::Result<()> {
         let path = self.0.join(path);
         let folder = path.parent().unwrap_or(&self.0);
+        create_dir(folder)?;
+
         // Members that stop together upload the same object. Each needs its own file, or one would publish the half
         // that another has written.
-        let partial = folder.join(format!("{PARTIAL_PREFIX}{:016x}{PARTIAL_SUFFIX}", rand::random::<u64>()));
-
-        let mut write = || {
-            create_dir(folder)?;
-            let mut file =
-                File::options().write(true).create_new(true).mode(OWNER_ONLY_FILE_MODE).open(&partial)?;
-            while io::copy(&mut (&mut *content).take(SYNC_BYTES), &mut file)? > 0 {
-                file.sync_data()?;
-            }
-            fs::rename(&partial, &path)?;
-            File::open(folder)?.sync_all()
-        };
-        let written = write();
-        if written.is_err() {
-            // The file may not exist. The caller receives the error of the write.
-            let _ = fs::remove_file(&partial);
+        let mut builder = tempfile::Builder::new();
+        builder.prefix(PARTIAL_PREFIX).rand_bytes(PARTIAL_RANDOM_CHARS).suffix(PARTIAL_SUFFIX);
+        let (mut file, partial) = builder.tempfile_in(folder)?.into_parts();
+        while io::copy(&mut (&mut *content).take(SYNC_BYTES), &mut file)? > 0 {
+            file.sync_data()?;
         }
-        written
+
+        partial.persist(&path)?;
+        File::open(folder)?.sync_all()
     }
 
     fn get(&self, path: &str) -> io::Result<Box<dyn Read + '_>> {

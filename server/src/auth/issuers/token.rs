@@ -9,6 +9,7 @@ use std::sync::Arc;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use folkmoot_oidc::claims;
+use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use ring::digest::{SHA256, SHA384, SHA512};
 use serde_json::{Value, json};
 
@@ -283,13 +284,19 @@ fn name_in<'a>(claims: &'a Claims, claim: &str) -> Result<&'a str, Refusal> {
 /// Percent-encodes all that could make a name look like another: spaces, controls, other alphabets, and the `#` of a
 /// second name.
 fn escaped(name: &str) -> String {
-    let mut text = String::with_capacity(name.len());
-    for byte in name.bytes() {
-        if byte.is_ascii_graphic() && !matches!(byte, b'%' | b'#') {
-            text.push(char::from(byte));
-        } else {
-            text.push_str(&format!("%{byte:02X}"));
-        }
+    const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'%').add(b'#');
+    utf8_percent_encode(name, ESCAPED).to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_escapes_in_stored_user_names_never_change() {
+        assert_eq!(escaped("a b%#\t\u{7f}é"), "a%20b%25%23%09%7F%C3%A9");
+
+        let unchanged: String = ('!'..='~').filter(|letter| !matches!(letter, '%' | '#')).collect();
+        assert_eq!(escaped(&unchanged), unchanged);
     }
-    text
 }
