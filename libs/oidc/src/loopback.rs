@@ -6,7 +6,13 @@ use std::time::Duration;
 
 use folkmoot_proto::folkmootpb::Issuer;
 use futures_util::{StreamExt as _, stream};
-use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
+use http::header::{CACHE_CONTROL, CONTENT_TYPE};
+use http::{Method, Request, Response, StatusCode};
+use hyper::body::Incoming;
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 
@@ -17,7 +23,7 @@ const WAIT_MAX: Duration = Duration::from_secs(15 * 60);
 const CONNECTIONS_MAX: usize = 32;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// A request includes the cookies of all other applications on `localhost`.
-const REQUEST_BYTES_MAX: u64 = 256 << 10;
+const REQUEST_BYTES_MAX: usize = 256 << 10;
 
 /// A login that waits for the browser to return.
 pub struct LoopbackLogin<'a> {
@@ -96,37 +102,38 @@ impl LoopbackLogin<'_> {
         }
     }
 
-    /// Answers one request. Any web page can send one, so it counts only if it has this login's path and state.
-    async fn respond(&self, mut socket: TcpStream) -> Option<Result<Code, Error>> {
-        let target = read_target(&mut socket).await?;
-        let (path, query) = target.split_once('?').unwrap_or_default();
-        let is_ours = path == self.path && self.attempt.has_state_of(query);
-        let code = is_ours.then(|| self.attempt.clone().accept(query));
+    /// Answers one request, and returns the outcome of the login if the request belongs to it.
+    async fn respond(&self, socket: TcpStream) -> Option<Result<Code, Error>> {
+        let outcome = Mutex::new(None);
+        let service = service_fn(|request: Request<Incoming>| {
+            let code = self.code_in(&request);
+            let response = page(code.as_ref());
+            *outcome.lock() = code;
+            std::future::ready(response)
+        });
 
-        let (status, text) = match &code {
-            Some(Ok(_)) => ("200 OK", "You can close this tab, and return to your terminal."),
-            Some(Err(_)) => ("400 Bad Request", "The login has failed. Your terminal shows the reason."),
-            None => ("404 Not Found", "This address doesn't belong to the login in your terminal."),
-        };
-        let response = format!(
-            "HTTP/1.1 {status}\r\ncontent-type: text/plain\r\ncontent-length: {}\r\ncache-control: no-store\r\n\
-             connection: close\r\n\r\n{text}",
-            text.len()
-        );
+        let mut builder = http1::Builder::new();
+        builder.keep_alive(false).half_close(true).max_buf_size(REQUEST_BYTES_MAX);
         // The code is valid even if the browser has left.
-        let _ = socket.write_all(response.as_bytes()).await;
-        code
+        let _ = builder.serve_connection(TokioIo::new(socket), service).await;
+        outcome.into_inner()
+    }
+
+    /// Any web page can send a request, so it counts only if it has this login's path and state.
+    fn code_in(&self, request: &Request<Incoming>) -> Option<Result<Code, Error>> {
+        let query = request.uri().query()?;
+        let is_callback = request.method() == Method::GET && request.uri().path() == self.path;
+        (is_callback && self.attempt.has_state_of(query)).then(|| self.attempt.clone().accept(query))
     }
 }
 
-/// Reads a GET request, and returns its path and query.
-async fn read_target(socket: &mut TcpStream) -> Option<String> {
-    let mut lines = BufReader::new(socket.take(REQUEST_BYTES_MAX)).split(b'\n');
-    let request_line = String::from_utf8(lines.next_segment().await.ok()??).ok()?;
-
-    // Closing a socket with unread headers would reset the connection.
-    while !lines.next_segment().await.ok()??.trim_ascii().is_empty() {}
-
-    let (target, _version) = request_line.strip_prefix("GET ")?.split_once(' ')?;
-    Some(target.into())
+/// Returns the page that the browser shows.
+fn page(code: Option<&Result<Code, Error>>) -> http::Result<Response<String>> {
+    let (status, text) = match code {
+        Some(Ok(_)) => (StatusCode::OK, "You can close this tab, and return to your terminal."),
+        Some(Err(_)) => (StatusCode::BAD_REQUEST, "The login has failed. Your terminal shows the reason."),
+        None => (StatusCode::NOT_FOUND, "This address doesn't belong to the login in your terminal."),
+    };
+    let head = Response::builder().status(status);
+    head.header(CONTENT_TYPE, "text/plain").header(CACHE_CONTROL, "no-store").body(text.into())
 }
