@@ -95,11 +95,6 @@ impl Chain {
         Ok(())
     }
 
-    /// Iterates over the segment numbers, oldest first.
-    pub fn sequences(&self) -> impl Iterator<Item = u64> + '_ {
-        self.segments.iter().map(|segment| segment.sequence)
-    }
-
     /// Returns the number of the newest segment.
     pub fn newest(&self) -> Option<u64> {
         self.segments.back().map(|segment| segment.sequence)
