@@ -19,8 +19,6 @@ pub mod env;
 pub mod error;
 pub mod event;
 pub mod format;
-#[cfg(test)]
-mod format_tests;
 pub mod lease;
 pub mod limits;
 pub mod mutant;
@@ -35,4 +33,6 @@ pub mod watch;
 pub mod write_id;
 
 mod reply;
+#[cfg(test)]
+mod tests;
 mod varint;

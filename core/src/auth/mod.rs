@@ -22,8 +22,6 @@
 
 mod access;
 mod change;
-#[cfg(test)]
-mod change_tests;
 mod etcd;
 mod intervals;
 mod logins;
@@ -31,6 +29,8 @@ mod reader;
 mod revocations;
 pub mod rows;
 mod state;
+#[cfg(test)]
+mod tests;
 
 use std::sync::Arc;
 

@@ -13,9 +13,9 @@
 mod deadlines;
 mod keys;
 mod leases;
-#[cfg(test)]
-mod model_tests;
 pub mod rows;
+#[cfg(test)]
+mod tests;
 mod wheel;
 
 use std::time::Duration;
@@ -30,17 +30,4 @@ pub use wheel::SLOT_TIME;
 pub fn min_ttl(election_timeout: Duration) -> i64 {
     let millis = election_timeout.as_millis().saturating_mul(3).div_ceil(2);
     i64::try_from(millis.div_ceil(1000)).unwrap_or(i64::MAX)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_shortest_lease_outlives_one_and_a_half_election_timeouts() {
-        assert_eq!(min_ttl(Duration::from_millis(1000)), 2);
-        assert_eq!(min_ttl(Duration::from_millis(2000)), 3);
-        assert_eq!(min_ttl(Duration::from_millis(100)), 1);
-        assert_eq!(min_ttl(Duration::from_millis(2001)), 4);
-    }
 }

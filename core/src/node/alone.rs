@@ -39,11 +39,11 @@ pub fn force_new_cluster(state: Replayed, me: MemberId) -> Option<Rows> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::cluster_tests::{SECOND, add, ok, settled};
-    use super::super::test_cluster::TestCluster;
     use super::*;
     use crate::env::Engine as _;
     use crate::node::replay;
+    use crate::node::tests::harness::TestCluster;
+    use crate::node::tests::members::{SECOND, add, ok, settled};
 
     /// Restarts a member as the only member of its cluster.
     fn force(cluster: &mut TestCluster, at: usize) {

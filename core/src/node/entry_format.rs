@@ -148,14 +148,14 @@ impl Node {
 mod tests {
     use std::sync::Arc;
 
-    use super::super::cluster_tests::{SECOND, same_everywhere};
-    use super::super::test_cluster::{CLUSTER, TestCluster};
     use super::super::{Input, NodeConfig, Reply};
     use super::*;
     use crate::cluster::rows::put_entry_format;
     use crate::command::Kind;
     use crate::env::{Engine, WriteBatch};
     use crate::format::ENTRY_FORMAT;
+    use crate::node::tests::harness::{CLUSTER, TestCluster};
+    use crate::node::tests::members::{SECOND, same_everywhere};
     use crate::revision_meta::RevisionMeta;
 
     /// A format that exists only in these tests. It adds [`newer_command`].

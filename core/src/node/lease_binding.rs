@@ -275,8 +275,8 @@ impl Node {
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
-    use crate::node::cluster_tests::SECOND;
-    use crate::node::test_cluster::TestCluster;
+    use crate::node::tests::harness::TestCluster;
+    use crate::node::tests::members::SECOND;
     use crate::node::{Input, Reply};
 
     /// Returns a cluster with the leases 1 to 20, granted 3 s ago, and its leader followed by the two followers.

@@ -96,8 +96,8 @@ impl Node {
 mod tests {
     use super::*;
     use crate::codec;
-    use crate::node::cluster_tests::SECOND;
-    use crate::node::test_cluster::TestCluster;
+    use crate::node::tests::harness::TestCluster;
+    use crate::node::tests::members::SECOND;
 
     const TTL: Duration = Duration::from_secs(5);
     const TICK: Duration = Duration::from_millis(100);

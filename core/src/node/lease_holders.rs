@@ -299,9 +299,9 @@ mod tests {
     use super::*;
     use crate::codec::lease::Grant;
     use crate::node::Input;
-    use crate::node::auth_tests::{add_user, by, delete_user, grant, protect, put, result};
-    use crate::node::cluster_tests::{SECOND, settled};
-    use crate::node::test_cluster::TestCluster;
+    use crate::node::tests::auth::{add_user, by, delete_user, grant, protect, put, result};
+    use crate::node::tests::harness::TestCluster;
+    use crate::node::tests::members::{SECOND, settled};
 
     const OLD: &str = "token:old";
     const NEW: &str = "token:new";

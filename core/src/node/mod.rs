@@ -45,27 +45,7 @@ mod upkeep;
 mod write_table;
 
 #[cfg(test)]
-mod auth_tests;
-#[cfg(test)]
-mod cluster_tests;
-#[cfg(test)]
-mod failover_tests;
-#[cfg(test)]
-mod piece_tests;
-#[cfg(test)]
-mod repair_tests;
-#[cfg(test)]
-mod repeat_tests;
-#[cfg(test)]
-mod role_tests;
-#[cfg(test)]
-mod snapshot_tests;
-#[cfg(test)]
-mod test_cluster;
-#[cfg(test)]
 mod tests;
-#[cfg(test)]
-mod transition_tests;
 
 use std::sync::Arc;
 

@@ -256,7 +256,7 @@ mod tests {
     use super::*;
     use crate::error::Error;
     use crate::node::Input;
-    use crate::node::test_cluster::TestCluster;
+    use crate::node::tests::harness::TestCluster;
 
     const FULL: MemberSpace = MemberSpace { is_full: true, capacity_bytes: 1 };
     const ROOMY: MemberSpace = MemberSpace { is_full: false, capacity_bytes: 100 };

@@ -11,18 +11,16 @@
 //! - Single-member and multi-member clusters use the same code path.
 
 mod driver;
-#[cfg(test)]
-pub(crate) mod driver_tests;
 mod election;
 mod ingress;
 mod membership;
 mod read_index;
-#[cfg(test)]
-pub(crate) mod read_index_tests;
 mod snapshot;
 mod start;
 mod status;
 mod tail;
+#[cfg(test)]
+pub(crate) mod tests;
 pub(crate) mod wire;
 
 pub use driver::{

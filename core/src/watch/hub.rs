@@ -62,7 +62,7 @@ pub struct Hub {
     #[cfg(test)]
     pub(super) steps: std::cell::Cell<usize>,
     #[cfg(test)]
-    pub(super) faults: super::model::Faults,
+    pub(super) faults: super::tests::model::Faults,
 }
 
 /// Numbers for metrics and tests.
@@ -102,7 +102,7 @@ impl Hub {
             #[cfg(test)]
             steps: std::cell::Cell::new(0),
             #[cfg(test)]
-            faults: super::model::Faults::default(),
+            faults: super::tests::model::Faults::default(),
             config,
         }
     }

@@ -35,18 +35,9 @@ mod large;
 mod ring;
 mod select;
 mod streams;
+#[cfg(test)]
+mod tests;
 mod watchers;
-
-#[cfg(test)]
-mod checker;
-#[cfg(test)]
-mod hub_tests;
-#[cfg(test)]
-mod model;
-#[cfg(test)]
-mod model_tests;
-#[cfg(test)]
-mod scenario_tests;
 
 use std::time::Duration;
 

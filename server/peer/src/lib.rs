@@ -27,8 +27,6 @@ mod evidence;
 mod frame;
 mod handle;
 mod handshake;
-#[cfg(test)]
-mod hostile_tests;
 mod inbound;
 mod listener;
 mod member;
@@ -42,6 +40,8 @@ mod shared;
 mod snapshot;
 mod stream;
 mod tasks;
+#[cfg(test)]
+mod tests;
 mod transfer;
 mod url;
 mod warnings;

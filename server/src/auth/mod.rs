@@ -22,9 +22,9 @@ mod login_queue;
 pub mod managed;
 mod options;
 mod passwords;
-pub mod token_expiry;
 #[cfg(test)]
-mod token_histories;
+mod tests;
+pub mod token_expiry;
 mod tokens;
 
 use std::future::Future;
@@ -544,23 +544,4 @@ fn token_of(headers: &HeaderMap) -> Option<&str> {
 fn password_id(state: &Auth, user: &str) -> Option<u32> {
     let digest = Sha256::digest(&state.user(user)?.password.0);
     Some(u32::from_le_bytes([digest[0], digest[1], digest[2], digest[3]]))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_token_is_found_in_either_header_with_or_without_bearer() {
-        let headers = |pairs: &[(&'static str, &str)]| {
-            let pairs = pairs.iter().map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap()));
-            pairs.collect::<HeaderMap>()
-        };
-        assert_eq!(token_of(&headers(&[])), None);
-        assert_eq!(token_of(&headers(&[("authorization", "a")])), Some("a"));
-        assert_eq!(token_of(&headers(&[("authorization", "a"), ("token", "Bearer b")])), Some("b"));
-        let mut odd = HeaderMap::new();
-        odd.insert("token", http::HeaderValue::from_bytes(b"\xff").unwrap());
-        assert_eq!(token_of(&odd), Some("\0"), "an invalid token, not an anonymous request");
-    }
 }

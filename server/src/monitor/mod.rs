@@ -7,13 +7,13 @@
 //! No label value contains text from a client.
 
 mod cluster;
-#[cfg(test)]
-mod contract;
 pub(crate) mod health;
 mod histograms;
 mod profiles;
 mod scraper;
 mod table;
+#[cfg(test)]
+mod tests;
 mod view;
 
 pub use cluster::check_cluster;

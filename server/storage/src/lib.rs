@@ -25,11 +25,9 @@ pub mod wal;
 
 mod disk_space;
 mod files;
-#[cfg(test)]
-mod full_disk_tests;
 mod os;
 #[cfg(test)]
-mod store_tests;
+mod tests;
 mod text;
 
 pub use data_dir::{CreateOptions, DataDir, DirIdentity, Marker, Origin, RecordFile};

@@ -1,11 +1,11 @@
 //! Tests of the `mvcc` module as a whole. Unit tests live next to the functions they cover.
 
+mod against_model;
 mod changes;
 mod hash_script;
 mod history;
 mod index;
 mod model;
-mod model_tests;
 mod pages;
 mod quota;
 mod range;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 
-use super::model_tests::txn_request;
+use super::against_model::txn_request;
 use super::*;
 use crate::mvcc::quota::{Quota, Reservation};
 

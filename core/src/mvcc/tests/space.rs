@@ -3,7 +3,7 @@
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 
-use super::model_tests::txn_request;
+use super::against_model::txn_request;
 use super::*;
 use crate::mvcc::space::version_bytes;
 use crate::revision_meta::RevisionMeta;

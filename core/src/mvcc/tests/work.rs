@@ -3,7 +3,7 @@
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 
-use super::model_tests::txn_request;
+use super::against_model::txn_request;
 use super::*;
 use crate::limits::{CONDITION_KEY_BYTES, CONDITION_VALUE_BYTES};
 use crate::mvcc::request::{compare_result, compare_target};

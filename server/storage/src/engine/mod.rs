@@ -13,8 +13,6 @@ mod overlay;
 pub(crate) mod rocks;
 mod slot;
 #[cfg(test)]
-mod slot_tests;
-#[cfg(test)]
 mod tests;
 
 use std::path::Path;

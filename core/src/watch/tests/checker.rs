@@ -4,9 +4,9 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::model::Store;
-use super::{CreateRequest, WatchFrame};
 use crate::event::{Event, EventKind};
 use crate::types::{KeyRange, KeyValue};
+use crate::watch::{CreateRequest, WatchFrame};
 
 /// Maximum number of revisions in one catch-up response in these tests.
 pub(super) const CATCH_UP_REVISIONS: i64 = 5;

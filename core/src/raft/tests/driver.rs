@@ -3,12 +3,12 @@
 use prost::Message as _;
 use raft::eraftpb::{MessageType, Snapshot};
 
-use super::driver::{ConfState, RaftDriver, RaftDriverConfig, ReadRound, Readiness, Ready};
-use super::snapshot::Arrival;
-use super::start::StartPoint;
-use super::status::Role;
-use super::wire::{Entry, Message};
-use super::{MembershipChange, Refused};
+use crate::raft::driver::{ConfState, RaftDriver, RaftDriverConfig, ReadRound, Readiness, Ready};
+use crate::raft::snapshot::Arrival;
+use crate::raft::start::StartPoint;
+use crate::raft::status::Role;
+use crate::raft::wire::{Entry, Message};
+use crate::raft::{MembershipChange, Refused};
 use crate::types::{LogIndex, MemberId, Term};
 use crate::wal::{Chain, HardState, LogPoint, Recovered};
 

@@ -6,12 +6,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use folkmoot_proto::etcdserverpb as pb;
 
-use super::test_cluster::{CLUSTER, Log, TestCluster, revision};
-use super::*;
+use super::harness::{CLUSTER, Log, TestCluster, revision};
 use crate::auth::Caller;
 use crate::codec;
 use crate::env::Engine;
 use crate::limits;
+use crate::node::*;
 use crate::types::{ClusterId, LeaseId};
 
 #[test]

@@ -3,10 +3,10 @@
 use prost::Message as _;
 use raft::eraftpb::MessageType::{self, MsgHeartbeat, MsgReadIndex, MsgReadIndexResp};
 
-use super::driver::{RaftDriver, ReadRound, Ready};
-use super::driver_tests::{READINESS, conf, drain, driver, leader_of, message};
-use super::wire::{Entry, Message};
-use super::{ConfState, MembershipChange};
+use super::driver::{READINESS, conf, drain, driver, leader_of, message};
+use crate::raft::driver::{RaftDriver, ReadRound, Ready};
+use crate::raft::wire::{Entry, Message};
+use crate::raft::{ConfState, MembershipChange};
 use crate::types::MemberId;
 
 const FOLLOWER: u64 = 2;

@@ -2,25 +2,25 @@
 
 use folkmoot_proto::{authpb, etcdserverpb as pb};
 
-use super::cluster_tests::{SECOND, add, ok, same_everywhere, settled};
-use super::test_cluster::TestCluster;
-use super::*;
+use super::harness::TestCluster;
+use super::members::{SECOND, add, ok, same_everywhere, settled};
 use crate::auth::{Call, Caller, Identity, Login, permission_type};
 use crate::codec;
 use crate::command::{Command, Kind};
+use crate::node::*;
 use crate::types::{ClientId, KeyRange, LeaseId};
 
-pub(super) fn by(cluster: &TestCluster, at: usize, name: &str) -> Caller {
+pub fn by(cluster: &TestCluster, at: usize, name: &str) -> Caller {
     let revision = cluster.hosts[at].node().auth().revision();
     Caller::User(Identity::new(name, revision))
 }
 
-pub(super) fn add_user(name: &str) -> Command {
+pub fn add_user(name: &str) -> Command {
     let options = Some(authpb::UserAddOptions { no_password: true });
     codec::auth::user_add(pb::AuthUserAddRequest { name: name.into(), options, ..Default::default() })
 }
 
-pub(super) fn grant(user: &str, role: &str) -> Command {
+pub fn grant(user: &str, role: &str) -> Command {
     let request = pb::AuthUserGrantRoleRequest { user: user.into(), role: role.into() };
     codec::auth::encode(Kind::UserGrantRole, &request)
 }
@@ -33,7 +33,7 @@ fn permit(role: &str, perm_type: i32, key: &str, range_end: &str) -> Command {
     codec::auth::encode(Kind::RoleGrantPermission, &request)
 }
 
-pub(super) fn delete_user(name: &str) -> Command {
+pub fn delete_user(name: &str) -> Command {
     codec::auth::encode(Kind::UserDelete, &pb::AuthUserDeleteRequest { name: name.into() })
 }
 
@@ -52,18 +52,18 @@ fn has_login(node: &Node, token: u8) -> bool {
     node.logins().with(&[token; 32], |_| ()).is_some()
 }
 
-pub(super) fn put(key: &str, lease: i64) -> Command {
+pub fn put(key: &str, lease: i64) -> Command {
     codec::kv::put(&pb::PutRequest { key: key.as_bytes().to_vec().into(), lease, ..Default::default() })
 }
 
-pub(super) fn result(cluster: &mut TestCluster, at: usize, command: Command) -> Result<Reply, Error> {
+pub fn result(cluster: &mut TestCluster, at: usize, command: Command) -> Result<Reply, Error> {
     let slot = cluster.command(at, command);
     cluster.pass(SECOND / 10);
     cluster.reply(at, slot).cloned().expect("answered within a tenth of a second")
 }
 
 /// Enables authentication. The user `ann` may write the keys `[a, c)` and read `[a, b)`.
-pub(super) fn protect(cluster: &mut TestCluster, at: usize) {
+pub fn protect(cluster: &mut TestCluster, at: usize) {
     let commands = [
         add_user("root"),
         grant("root", "root"),

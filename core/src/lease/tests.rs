@@ -347,3 +347,11 @@ fn only_a_lease_not_renewed_for_five_minutes_is_checkpointed() {
     let later = sweep(&mut deadlines, &leases, 520_000);
     assert_eq!(later, [(id(2), 3280)]);
 }
+
+#[test]
+fn the_shortest_lease_outlives_one_and_a_half_election_timeouts() {
+    assert_eq!(min_ttl(Duration::from_millis(1000)), 2);
+    assert_eq!(min_ttl(Duration::from_millis(2000)), 3);
+    assert_eq!(min_ttl(Duration::from_millis(100)), 1);
+    assert_eq!(min_ttl(Duration::from_millis(2001)), 4);
+}

@@ -8,14 +8,14 @@ use prost::Message as _;
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
-use super::cluster_tests::{SECOND, add, named, same_everywhere, settled};
-use super::test_cluster::{CLUSTER, TestCluster};
-use super::*;
+use super::harness::{CLUSTER, TestCluster};
+use super::members::{SECOND, add, named, same_everywhere, settled};
 use crate::apply::Effect;
 use crate::command::{Command, EntryBuilder, Kind};
 use crate::env::{Family, MemoryEngine, ScanStep};
 use crate::event::{Event, History as _};
 use crate::mvcc::{RangeRequest, Rows, gc};
+use crate::node::*;
 use crate::raft::CommittedEntry;
 use crate::types::Term;
 use crate::{codec, limits};

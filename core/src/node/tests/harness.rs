@@ -9,13 +9,13 @@ use bytes::Bytes;
 use folkmoot_proto::etcdserverpb as pb;
 use prost::Message as _;
 
-use super::*;
 use crate::apply::meta::Applied;
 use crate::auth::Caller;
 use crate::cluster::Member;
 use crate::command::{Command, Kind};
 use crate::env::{Engine, MemoryEngine, WriteBatch};
 use crate::mvcc::RangeRequest;
+use crate::node::*;
 use crate::types::ClusterId;
 use crate::types::LeaseId;
 use crate::wal::{HardState, LogEntry, LogPoint, Record, WalBatch, records};

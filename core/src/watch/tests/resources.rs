@@ -6,9 +6,9 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::model::{Change, Store};
-use super::{CreateRequest, Hub, HubConfig, StreamId, WatchFrame};
 use crate::event::{Event, EventBatch, EventKind, PrevVersion};
 use crate::types::{Instant64, KeyValue, Revision};
+use crate::watch::{CreateRequest, Hub, HubConfig, StreamId, WatchFrame};
 
 struct Bench {
     store: Arc<Store>,

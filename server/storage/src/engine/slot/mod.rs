@@ -72,3 +72,6 @@ impl Engine for EngineSlot {
         self.current().run_tasks(count, task);
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -299,5 +299,4 @@ impl Recovery {
 }
 
 #[cfg(test)]
-#[path = "recovery_tests.rs"]
 mod tests;

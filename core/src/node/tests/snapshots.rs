@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use super::Input;
-use super::cluster_tests::{SECOND, same_everywhere, settled};
-use super::test_cluster::TestCluster;
+use super::harness::TestCluster;
+use super::members::{SECOND, same_everywhere, settled};
 use crate::limits;
+use crate::node::Input;
 
 /// Returns a cluster, its leader, and a follower that is down and has missed `writes` writes.
 fn one_behind(writes: usize) -> (TestCluster, usize, usize) {

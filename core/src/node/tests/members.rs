@@ -2,18 +2,18 @@
 
 use std::time::Duration;
 
-use super::message::LeaseReply;
-use super::test_cluster::{TestCluster, revision};
-use super::*;
+use super::harness::{TestCluster, revision};
 use crate::auth::Caller;
 use crate::cluster::Member;
 use crate::codec;
 use crate::command::Command;
+use crate::node::message::LeaseReply;
+use crate::node::*;
 use crate::types::{LeaseId, Term};
 
-pub(super) const SECOND: Duration = Duration::from_secs(1);
+pub const SECOND: Duration = Duration::from_secs(1);
 
-pub(super) fn named(cluster: &mut TestCluster, at: usize) {
+pub fn named(cluster: &mut TestCluster, at: usize) {
     let member = Member {
         id: cluster.hosts[at].id,
         name: format!("m{}", cluster.hosts[at].id),
@@ -29,7 +29,7 @@ pub(super) fn named(cluster: &mut TestCluster, at: usize) {
 
 /// Returns a three-member cluster and its leader. The members have published their names and been connected for 6
 /// seconds.
-pub(super) fn settled() -> (TestCluster, usize) {
+pub fn settled() -> (TestCluster, usize) {
     let mut cluster = TestCluster::new(3);
     cluster.tune = tight;
     for at in 0..3 {
@@ -45,11 +45,11 @@ pub(super) fn settled() -> (TestCluster, usize) {
 }
 
 /// Keeps only one applied log entry, so that a lagging follower soon needs a snapshot.
-pub(super) fn tight(config: &mut NodeConfig) {
+pub fn tight(config: &mut NodeConfig) {
     config.kept_entries = 1;
 }
 
-pub(super) fn add(id: u64, learner: bool) -> Command {
+pub fn add(id: u64, learner: bool) -> Command {
     codec::cluster::member_add(&Member {
         id: MemberId(id),
         name: String::new(),
@@ -62,7 +62,7 @@ pub(super) fn add(id: u64, learner: bool) -> Command {
     })
 }
 
-pub(super) fn ok(response: Option<&Result<Reply, Error>>) -> &Reply {
+pub fn ok(response: Option<&Result<Reply, Error>>) -> &Reply {
     match response {
         Some(Ok(reply)) => reply,
         other => panic!("expected a successful reply: {other:?}"),
@@ -70,11 +70,11 @@ pub(super) fn ok(response: Option<&Result<Reply, Error>>) -> &Reply {
 }
 
 /// Returns the request by which an operator clears the alarm of a corrupt member and consents to its repair.
-pub(super) fn consent(wrong: MemberId) -> folkmoot_proto::etcdserverpb::AlarmRequest {
+pub fn consent(wrong: MemberId) -> folkmoot_proto::etcdserverpb::AlarmRequest {
     folkmoot_proto::etcdserverpb::AlarmRequest { action: 2, member_id: wrong.0, alarm: 2 }
 }
 
-pub(super) fn same_everywhere(cluster: &TestCluster) {
+pub fn same_everywhere(cluster: &TestCluster) {
     let states: Vec<_> = cluster
         .hosts
         .iter()

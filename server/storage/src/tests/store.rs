@@ -1,3 +1,5 @@
+//! Tests of the checks with which a store is opened.
+
 use std::fs;
 
 use folkmoot_core::env::EngineError;

@@ -367,3 +367,17 @@ fn a_token_states_its_end_and_names_no_log_index_to_etcd() {
         assert_ne!(token.split('.').count(), 2);
     }
 }
+
+#[test]
+fn the_token_is_found_in_either_header_with_or_without_bearer() {
+    let headers = |pairs: &[(&'static str, &str)]| {
+        let pairs = pairs.iter().map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap()));
+        pairs.collect::<HeaderMap>()
+    };
+    assert_eq!(token_of(&headers(&[])), None);
+    assert_eq!(token_of(&headers(&[("authorization", "a")])), Some("a"));
+    assert_eq!(token_of(&headers(&[("authorization", "a"), ("token", "Bearer b")])), Some("b"));
+    let mut odd = HeaderMap::new();
+    odd.insert("token", http::HeaderValue::from_bytes(b"\xff").unwrap());
+    assert_eq!(token_of(&odd), Some("\0"), "an invalid token, not an anonymous request");
+}

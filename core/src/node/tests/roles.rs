@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use proptest::prelude::*;
 
-use super::Input;
-use super::cluster_tests::settled;
-use super::test_cluster::TestCluster;
+use super::harness::TestCluster;
+use super::members::settled;
+use crate::node::Input;
 use crate::raft::{Role, RoleState};
 
 proptest! {

@@ -6,12 +6,12 @@ use std::time::Duration;
 use folkmoot_proto::etcdserverpb as pb;
 use prost::Message as _;
 
-use super::cluster_tests::{SECOND, add, consent, named, ok, settled};
-use super::test_cluster::TestCluster;
-use super::*;
+use super::harness::TestCluster;
+use super::members::{SECOND, add, consent, named, ok, settled};
 use crate::codec;
 use crate::command::{Command, Kind};
 use crate::limits;
+use crate::node::*;
 
 /// Returns a cluster of two members that have been connected for 6 seconds, and its leader.
 fn two() -> (TestCluster, usize) {
@@ -83,20 +83,20 @@ fn a_removal_is_durable_on_the_last_voter_before_the_peer_stops() {
 #[test]
 #[ignore = "puts a bug into the whole process"]
 fn each_test_fails_with_the_bug() {
-    use super::integrity::tests::mismatches_at_different_indexes_do_not_form_a_quorum as mismatches;
-    use super::lease_binding::tests::s_13_a_leader_without_a_quorum_does_not_use_up_the_grace as grace;
-    use super::lease_binding::tests::s_13_a_report_that_overtakes_the_quorum_of_a_keepalive_is_withdrawn as overtaken;
-    use super::repair_tests::a_repair_requests_no_snapshot_that_the_next_leader_cannot_commit as request;
-    use super::repair_tests::a_self_reported_corrupt_member_is_repaired_by_a_restarted_leader as repair;
-    use super::repeat_tests::a_leader_that_has_missed_a_write_through_a_snapshot_does_not_apply_its_repeat as missed;
-    use super::repeat_tests::a_position_ahead_of_the_log_is_refused as ahead;
-    use super::repeat_tests::a_position_from_before_a_restore_is_refused_although_the_new_log_has_reached_its_index as restored;
-    use super::repeat_tests::a_repeat_under_another_login_is_not_new_and_needs_the_permission as denied;
-    use super::repeat_tests::a_write_that_exceeds_its_allowance_keeps_its_id_for_a_larger_one as exceeded;
-    use super::snapshot_tests::a_snapshot_that_was_dropped_while_its_message_waited_for_a_sync_is_not_sent as dropped;
-    use super::write_table::tests::a_tenant_that_fills_the_table_loses_only_its_own_responses_and_room as flooded;
-    use crate::raft::driver_tests::the_log_is_kept_for_lagging_members_within_bounds as lagging;
-    use crate::raft::read_index_tests::a_request_confirms_itself_only_if_all_conditions_hold as conditions;
+    use super::repair::a_repair_requests_no_snapshot_that_the_next_leader_cannot_commit as request;
+    use super::repair::a_self_reported_corrupt_member_is_repaired_by_a_restarted_leader as repair;
+    use super::repeats::a_leader_that_has_missed_a_write_through_a_snapshot_does_not_apply_its_repeat as missed;
+    use super::repeats::a_position_ahead_of_the_log_is_refused as ahead;
+    use super::repeats::a_position_from_before_a_restore_is_refused_although_the_new_log_has_reached_its_index as restored;
+    use super::repeats::a_repeat_under_another_login_is_not_new_and_needs_the_permission as denied;
+    use super::repeats::a_write_that_exceeds_its_allowance_keeps_its_id_for_a_larger_one as exceeded;
+    use super::snapshots::a_snapshot_that_was_dropped_while_its_message_waited_for_a_sync_is_not_sent as dropped;
+    use crate::node::integrity::tests::mismatches_at_different_indexes_do_not_form_a_quorum as mismatches;
+    use crate::node::lease_binding::tests::s_13_a_leader_without_a_quorum_does_not_use_up_the_grace as grace;
+    use crate::node::lease_binding::tests::s_13_a_report_that_overtakes_the_quorum_of_a_keepalive_is_withdrawn as overtaken;
+    use crate::node::write_table::tests::a_tenant_that_fills_the_table_loses_only_its_own_responses_and_room as flooded;
+    use crate::raft::tests::driver::the_log_is_kept_for_lagging_members_within_bounds as lagging;
+    use crate::raft::tests::read_index::a_request_confirms_itself_only_if_all_conditions_hold as conditions;
     let removal: fn() = a_removal_is_durable_on_the_last_voter_before_the_peer_stops;
     for (bug, test) in [
         ("a_removed_member_stops_before_its_removal_is_durable", removal),

@@ -12,7 +12,7 @@ use crate::types::{KeyRange, KeyValue, LeaseId, Revision};
 
 /// Bugs of earlier watch implementations. Tests switch one on to show that the checker detects it.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Faults {
+pub struct Faults {
     /// A lagging watcher skips compacted revisions instead of being cancelled (etcd issue 17529).
     pub cursor_skips_compacted: bool,
     /// A progress notification is sent ahead of events that are still undelivered (etcd issue 15220).

@@ -2,13 +2,13 @@
 
 use folkmoot_proto::etcdserverpb as pb;
 
-use super::auth_tests::{by, protect, put, result};
-use super::cluster_tests::{SECOND, same_everywhere, tight};
-use super::test_cluster::TestCluster;
-use super::*;
+use super::auth::{by, protect, put, result};
+use super::harness::TestCluster;
+use super::members::{SECOND, same_everywhere, tight};
 use crate::codec;
 use crate::command::{Command, Kind};
 use crate::limits::{KEPT_RESPONSE_BYTES_MAX, WORK_BYTES_MAX, WRITES_KEPT_FOR};
+use crate::node::*;
 use crate::raft::Role;
 use crate::write_id::{Position, WriteId};
 

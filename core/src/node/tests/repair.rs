@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use super::cluster_tests::{SECOND, consent, ok, same_everywhere, settled, tight};
-use super::test_cluster::TestCluster;
-use super::*;
+use super::harness::TestCluster;
+use super::members::{SECOND, consent, ok, same_everywhere, settled, tight};
 use crate::cluster::{Alarm, AlarmKind};
 use crate::codec;
 use crate::command::{Command, Kind};
+use crate::node::*;
 
 /// Lets the members compare their states, and then permits all repairs, as the server does.
 fn permit_repairs(cluster: &mut TestCluster) {
@@ -24,7 +24,7 @@ fn start_with_placeholder(cluster: &mut TestCluster, at: usize) {
 
     let host = &mut cluster.hosts[at];
     host.engine = Arc::new(crate::env::MemoryEngine::new());
-    let first_rows = Bootstrap { cluster_id: super::test_cluster::CLUSTER, members };
+    let first_rows = Bootstrap { cluster_id: super::harness::CLUSTER, members };
     bootstrap_placeholder(&*host.engine, &first_rows, &host.log.recovered()).unwrap();
 
     cluster.tune = |config| config.condition = Condition::Placeholder;

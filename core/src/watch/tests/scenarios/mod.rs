@@ -25,9 +25,9 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::model::{Change, Store};
-use super::{CreateRequest, Hub, HubConfig, StreamId, WatchFrame};
 use crate::event::EventKind;
 use crate::types::{Instant64, KeyValue, LeaseId};
+use crate::watch::{CreateRequest, Hub, HubConfig, StreamId, WatchFrame};
 
 struct Scenario {
     store: Arc<Store>,
@@ -236,7 +236,7 @@ macro_rules! stories {
     ($($name:ident)*) => {
         $(#[test]
         fn $name() {
-            run_scenario(stringify!($name), include_str!(concat!("scenarios/", stringify!($name), ".txt")));
+            run_scenario(stringify!($name), include_str!(concat!(stringify!($name), ".txt")));
         })*
     };
 }

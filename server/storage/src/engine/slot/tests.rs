@@ -3,8 +3,8 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use proptest::prelude::*;
 
-use super::tests::{open, put};
-use super::*;
+use crate::engine::tests::{open, put};
+use crate::engine::*;
 
 const ROWS_MAX: usize = 40;
 const READERS: usize = 3;

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use super::Input;
-use super::test_cluster::TestCluster;
+use super::harness::TestCluster;
+use crate::node::Input;
 
 /// Far below the election timeout, and below the retry of a read.
 const MOMENT: Duration = Duration::from_millis(200);

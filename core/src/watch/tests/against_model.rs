@@ -11,8 +11,8 @@ use rand_chacha::ChaCha8Rng;
 
 use super::checker::{CATCH_UP_REVISIONS, Client, Watch};
 use super::model::{Change, Faults, Store};
-use super::{CreateRequest, Hub, HubConfig, StreamId};
 use crate::types::{Instant64, LeaseId};
+use crate::watch::{CreateRequest, Hub, HubConfig, StreamId};
 
 fn config() -> HubConfig {
     HubConfig {
@@ -410,7 +410,7 @@ fn a_large_revision_is_read_as_the_client_receives_it() {
             assert!(received.eq(keys()), "case={case}");
         } else {
             let cancel = (frames[1].compact_revision, frames[1].cancel_reason.as_str());
-            assert_eq!((received.count(), cancel), (0, (4, super::catch_up::TOO_LARGE)));
+            assert_eq!((received.count(), cancel), (0, (4, crate::watch::catch_up::TOO_LARGE)));
         }
     }
 }

@@ -1,0 +1,4 @@
+//! Tests that need several modules.
+
+mod full_disk;
+mod store;
