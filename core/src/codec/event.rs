@@ -1,4 +1,4 @@
-//! Converts key-value records and events to and from their wire (protobuf) messages.
+//! Converts key-value records and events to their wire (protobuf) messages.
 
 use folkmoot_proto::mvccpb;
 
@@ -14,18 +14,6 @@ pub fn key_value_to_wire(kv: KeyValue) -> mvccpb::KeyValue {
         version: kv.version,
         value: kv.value,
         lease: LeaseId::to_wire(kv.lease),
-    }
-}
-
-/// Converts a record from its wire message.
-pub fn key_value_from_wire(kv: mvccpb::KeyValue) -> KeyValue {
-    KeyValue {
-        key: kv.key,
-        value: kv.value,
-        create_revision: kv.create_revision,
-        mod_revision: kv.mod_revision,
-        version: kv.version,
-        lease: LeaseId::from_wire(kv.lease),
     }
 }
 
@@ -60,8 +48,10 @@ mod tests {
     }
 
     #[test]
-    fn a_record_round_trips_through_the_wire_format() {
-        assert_eq!(key_value_from_wire(key_value_to_wire(record())), record());
+    fn a_record_keeps_all_its_fields_on_the_wire() {
+        let kv = key_value_to_wire(record());
+        assert_eq!((&kv.key[..], &kv.value[..]), (&b"k"[..], &b"v"[..]));
+        assert_eq!((kv.create_revision, kv.mod_revision, kv.version, kv.lease), (2, 3, 2, -7));
     }
 
     #[test]
