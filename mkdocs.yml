@@ -14,7 +14,8 @@ nav:
   - Home: index.md
   - Get started:
       - Why Folkmoot: ../README.md
-      - Five-minute tour: guides/tour.md
+      - Ten-minute tour: guides/tour.md
+      - Keys and transactions: guides/keys.md
       - How it works: concepts/overview.md
       - Install: guides/install.md
       - From empty machines to production: guides/production.md
@@ -23,16 +24,16 @@ nav:
       - Troubleshooting: guides/troubleshooting.md
       - FAQ: faq.md
   - Guides:
-      - Use your language:
-          - All languages, and .NET: guides/languages.md
-          - Rust: ../sdk-rust/README.md
-          - Python: ../sdk-python/README.md
+      - Write a service:
           - FastAPI, Django, Flask and Celery: guides/python-services.md
-          - Node: ../sdk-node/README.md
           - Fastify, Express and NestJS: guides/node-services.md
+          - Spring Boot: guides/spring.md
+          - All languages, and .NET: guides/languages.md
+          - Python: ../sdk-python/README.md
+          - Node: ../sdk-node/README.md
           - Go: ../sdk-go/README.md
           - Java and Kotlin: ../sdk-jvm/README.md
-          - Spring Boot: guides/spring.md
+          - Rust: ../sdk-rust/README.md
           - Ruby: ../sdk-ruby/README.md
           - Use the SDKs with etcd: guides/keep-etcd.md
           - Keep staging apart from production: guides/environments.md
@@ -45,6 +46,19 @@ nav:
           - Run an agent on each host: guides/agent-on-demand.md
           - Fail over to another site: guides/sites.md
           - Find Kubernetes pods: guides/kubernetes-link.md
+      - Configure services:
+          - Read and hot reload configuration: guides/typed-config.md
+          - See and change settings: guides/settings.md
+          - Write configuration items: guides/config-items.md
+          - Release, canary and roll back: guides/releases.md
+          - Encrypt secrets: guides/secrets.md
+          - Environment variables and templates: guides/templates.md
+          - Rolling restarts: guides/rolling-restarts.md
+      - Coordinate work:
+          - Elect a leader: guides/leaders.md
+          - Distributed locks: guides/locks.md
+          - Scheduled jobs and shards: guides/jobs.md
+          - Queues: guides/queues.md
       - Connect a gateway:
           - Gateways and load balancers: guides/gateways.md
           - APISIX: guides/gateways/apisix.md
@@ -59,31 +73,18 @@ nav:
           - go-zero and Kratos: guides/gateways/frameworks.md
           - Spring Cloud: guides/gateways/spring.md
           - Prometheus: guides/gateways/prometheus.md
-      - Configure services:
-          - Read and hot reload configuration: guides/typed-config.md
-          - See and change settings: guides/settings.md
-          - Write configuration items: guides/config-items.md
-          - Release, canary and roll back: guides/releases.md
-          - Encrypt secrets: guides/secrets.md
-          - Environment variables and templates: guides/templates.md
-          - Rolling restarts: guides/rolling-restarts.md
-      - Coordinate work:
-          - Elect a leader: guides/leaders.md
-          - Distributed locks: guides/locks.md
-          - Scheduled jobs and shards: guides/jobs.md
-          - Queues: guides/queues.md
       - Run a cluster:
           - Start a cluster, add and replace members: guides/cluster.md
           - The Helm chart: guides/chart.md
-          - Monitor and free space: guides/operations.md
-          - Check a cluster's health: guides/inspect.md
+          - Check, monitor and free space: guides/operations.md
           - Be on call: guides/on-call.md
           - Look after a service: guides/services.md
           - See who changed what: guides/history.md
           - Back up: guides/backups.md
           - Recover and restore: guides/restore.md
           - Upgrade and roll back: guides/upgrades.md
-          - Capacity planning: guides/sizing.md
+          - When you outgrow one cluster: guides/scaling.md
+          - Size a cluster for a fleet: guides/sizing.md
       - Secure it:
           - TLS, authentication and audit log: guides/security.md
           - Roles and permissions: guides/permissions.md
@@ -118,6 +119,7 @@ nav:
       - When a member fails: concepts/member-failures.md
       - Vault, Patroni and APISIX under faults: concepts/programs-under-faults.md
   - Reference:
+      - Overview: reference/index.md
       - Glossary: reference/glossary.md
       - The cluster file: reference/cluster-file.md
       - Server settings: reference/server-settings.md
@@ -139,7 +141,7 @@ nav:
       - Speed of each feature: reference/feature-speed.md
       - Stability: reference/stability.md
       - Security policy: ../SECURITY.md
-      - Changelog: ../CHANGELOG.md
+      - Release notes: ../CHANGELOG.md
   - API:
       - API references: api.md
       - Rust: api/rust/folkmoot_client/index.html
