@@ -71,10 +71,11 @@ pub use secrets::masking::ItemChange;
 pub use secrets::masking::Secrets;
 #[doc(hidden)]
 pub use secrets::promotion::CopiedSecrets;
-pub use subscribing::batches::RollingRestart;
+pub use subscribing::builder::ConfigBuilder;
 #[doc(hidden)]
 pub use subscribing::builder::ConfigOptions;
-pub use subscribing::builder::{ConfigBuilder, ConfigChange, ConfigEvent, Rejection, Source};
+pub use subscribing::decide::batches::RollingRestart;
 #[doc(hidden)]
-pub use subscribing::model::Refusal;
-pub use subscribing::reader::ConfigWatch;
+pub use subscribing::decide::model::Refusal;
+pub use subscribing::deliver::reader::ConfigWatch;
+pub use subscribing::events::{ConfigChange, ConfigEvent, Rejection, Source};

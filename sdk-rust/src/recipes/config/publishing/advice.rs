@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::publish::Plan;
+use super::plan::Plan;
 use crate::error::{Error, ErrorKind, Result};
 use crate::recipes::config::formats::tree::Items;
 use crate::recipes::config::models::objections::{Audience, Objections, Trial};

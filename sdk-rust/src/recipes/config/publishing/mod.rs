@@ -4,7 +4,11 @@
 //! of a rollback.
 
 pub(super) mod advice;
+mod arguments;
+mod commit;
 pub(super) mod copy;
+mod plan;
+mod prepare;
 pub(super) mod preview;
 pub(super) mod publish;
 pub(super) mod purge;
@@ -15,3 +19,4 @@ mod retry;
 mod rollouts;
 mod unused;
 pub(super) mod wait;
+mod write;

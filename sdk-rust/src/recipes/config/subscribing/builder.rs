@@ -1,4 +1,4 @@
-//! The builder for a typed configuration, and its events.
+//! The builder for a typed configuration.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -8,13 +8,12 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use serde::de::DeserializeOwned;
 
-use super::batches::RollingRestart;
-use super::cache::Cache;
-use super::delivery::Delivery;
-use super::model::{Refusal, Validate};
-use super::model_keeper::OwnModel;
-use super::reader::{ConfigWatch, Shared};
-use super::task::ConfigTask;
+use super::decide::batches::RollingRestart;
+use super::decide::model::{OwnModel, Refusal, Validate};
+use super::decide::task::ConfigTask;
+use super::deliver::delivery::Delivery;
+use super::deliver::reader::{ConfigWatch, Shared};
+use super::read::cache::Cache;
 use crate::client::Client;
 use crate::error::{Error, Result};
 use crate::recipes::config::formats::item::Reading;
@@ -28,55 +27,6 @@ use crate::transport::endpoint::ConfiguredEndpoint;
 const INITIAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Longest wait for the first report of a reader that has its configuration.
 const FIRST_REPORT_MAX: Duration = Duration::from_secs(2);
-
-/// Origin of a configuration.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[cfg_attr(feature = "uniffi", derive(uniffi::Enum))]
-pub enum Source {
-    /// The store.
-    Live,
-    /// The disk cache, used when the store is unavailable or has no valid configuration. It may be outdated.
-    DiskCache,
-    /// The stable release, because a newer one has failed or waits for this reader's batch.
-    Fallback,
-}
-
-/// A new configuration.
-#[derive(Clone, Debug)]
-pub struct ConfigChange<T> {
-    /// The previous configuration delivered to this reader; `None` in the first event.
-    pub old: Option<Arc<T>>,
-    /// The new configuration.
-    pub new: Arc<T>,
-    /// Paths of the values that differ, such as `limits/rps`.
-    pub changed_paths: Vec<String>,
-    /// Revision of the store at which the configuration was read.
-    pub revision: i64,
-    /// Origin of the configuration.
-    pub source: Source,
-}
-
-/// A configuration that was rejected. The last valid one stays in use.
-#[derive(Clone, Debug)]
-pub struct Rejection {
-    /// Revision of the store at which the configuration was read.
-    pub revision: i64,
-    /// Reason for the rejection.
-    pub error: Error,
-}
-
-/// Event of a [`ConfigWatch`].
-#[derive(Clone, Debug)]
-pub enum ConfigEvent<T> {
-    /// There is a new configuration.
-    Changed(ConfigChange<T>),
-    /// The store has a new configuration, but it was rejected.
-    Rejected(Rejection),
-    /// The connection to the store was lost. The configuration stays in use and may be outdated.
-    Stale,
-    /// The connection to the store was restored. Changes made in the meantime arrive as separate events.
-    Fresh,
-}
 
 /// Options of a typed configuration as one record, for language bindings.
 #[doc(hidden)]
@@ -324,7 +274,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigBuilder<T> {
     /// [`confirm_manually`](Self::confirm_manually): the confirmation ends the health check period, and lets the next
     /// reader begin.
     ///
-    /// A reader that starts while the batch is full begins with the [stable release](Source::Fallback) or its cache.
+    /// A reader that starts while the batch is full begins with the [stable release](crate::recipes::config::Source::Fallback) or its cache.
     /// One that may not report waits for a random delay instead, and logs a warning.
     pub fn rolling_restart(mut self, restart: RollingRestart) -> Self {
         self.restart = Some(restart);
@@ -363,7 +313,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigBuilder<T> {
     /// Reads the configuration and starts watching it for changes.
     ///
     /// # Errors
-    /// If neither the store, the cache nor [the stable release](Source::Fallback) has a valid configuration:
+    /// If neither the store, the cache nor [the stable release](crate::recipes::config::Source::Fallback) has a valid configuration:
     /// [`InvalidConfig`](crate::ErrorKind::InvalidConfig) if the store's configuration cannot be parsed or does not fit
     /// the type, [`Rejected`](crate::ErrorKind::Rejected) if the validator rejects it,
     /// [`Unavailable`](crate::ErrorKind::Unavailable) if the store does not answer.

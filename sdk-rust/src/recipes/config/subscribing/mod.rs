@@ -1,24 +1,14 @@
 //! Follows a configuration, and decides which release the application receives.
 //!
+//! A release passes through four stages: `read`, `decide`, `deliver` and `report`. `deliver` drives the other three, and
+//! `builder` starts it.
+//!
 //! Only an accepted configuration is cached or reported, and never a decrypted item. A failure is stored before the
 //! next reader restarts.
 
-mod batch_wait;
-pub(super) mod batches;
-pub(super) mod builder;
-mod cache;
-mod debounce;
-mod delivery;
-mod fallbacks;
-mod feed;
-mod layer;
-pub(super) mod model;
-mod model_keeper;
-pub(super) mod reader;
-mod reason;
-mod recorder;
-mod renames;
-mod reporter;
-mod start;
-mod status;
-mod task;
+pub(crate) mod builder;
+pub(crate) mod decide;
+pub(crate) mod deliver;
+pub(crate) mod events;
+mod read;
+mod report;

@@ -7,17 +7,17 @@ use std::time::Duration;
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
-use super::builder::Source;
-use super::fallbacks::{Fallback, Fleet};
-use super::feed::{Feed, Received};
-use super::reader::Loaded;
-use super::reporter::Reporter;
-use super::task::{Candidate, ConfigTask, Earlier};
 use crate::error::{Error, ErrorKind, Result};
 use crate::recipes::config::rules::{self, Choice, ReleaseState};
+use crate::recipes::config::subscribing::decide::fallbacks::{Fallback, Fleet};
+use crate::recipes::config::subscribing::decide::loaded::Loaded;
+use crate::recipes::config::subscribing::decide::task::{Candidate, ConfigTask, Earlier};
+use crate::recipes::config::subscribing::events::Source;
+use crate::recipes::config::subscribing::read::feed::{Feed, Received};
+use crate::recipes::config::subscribing::report::reporter::Reporter;
 
 /// The state with which a reader begins.
-pub(super) struct Start<T> {
+pub(crate) struct Start<T> {
     pub feed: Feed,
     /// `None` for a reader that does not report. It may already have claimed a slot.
     pub reporter: Option<Reporter>,
@@ -27,7 +27,7 @@ pub(super) struct Start<T> {
 }
 
 /// The first configuration of a process.
-pub(super) struct First<T> {
+pub(crate) struct First<T> {
     pub candidate: Candidate<T>,
     /// Whether it is known to work, and so takes no slot in a batch.
     pub is_routine: bool,

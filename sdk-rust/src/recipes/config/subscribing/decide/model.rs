@@ -8,7 +8,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::task::JoinHandle;
 
-use super::reader::Loaded;
+use super::loaded::Loaded;
 use crate::error::{Error, ErrorKind, Result};
 use crate::recipes::config::formats::scalars::{OCTAL_ADVICE, is_ambiguous_octal};
 use crate::recipes::config::formats::tree;
@@ -18,10 +18,10 @@ const VALIDATE_MAX: Duration = Duration::from_secs(5);
 /// Time for trying other readings. Each attempt may fix a single value, and converts all of them.
 const READINGS_TIME_MAX: Duration = Duration::from_secs(10);
 /// Most lines of a refusal that an error repeats.
-pub(super) const FAULTS_MAX: usize = 10;
-pub(super) const PATH_MARK: &str = " path=\"";
-pub(super) const MISFIT: &str = "invalid configuration";
-pub(super) const REJECTED: &str = "configuration rejected by the validator";
+pub(crate) const FAULTS_MAX: usize = 10;
+pub(crate) const PATH_MARK: &str = " path=\"";
+pub(crate) const MISFIT: &str = "invalid configuration";
+pub(crate) const REJECTED: &str = "configuration rejected by the validator";
 
 /// Why the callback of a language binding rejected a configuration. That callback both builds the typed value and
 /// validates it.
@@ -42,13 +42,21 @@ impl Refusal {
     }
 }
 
+/// What a reader knows about its model.
+#[derive(Clone)]
+pub(crate) struct OwnModel {
+    /// The JSON Schema.
+    pub schema: String,
+    pub profiles: Vec<String>,
+}
+
 /// Starts the validation of a new configuration. Takes the previous configuration, if any, and the new one. A language
 /// binding returns the paths for which its own model has no field.
-pub(super) type Validate<T> =
+pub(crate) type Validate<T> =
     Arc<dyn Fn(Option<Arc<T>>, Arc<T>) -> JoinHandle<Result<Vec<String>, Refusal>> + Send + Sync>;
 
 /// Returns the typed value of `tree`. Values that the type rejects are replaced by those of `alternative`.
-pub(super) async fn accept<T: DeserializeOwned>(
+pub(crate) async fn accept<T: DeserializeOwned>(
     tree: &mut Value,
     alternative: &Value,
     old: Option<&Loaded<T>>,

@@ -4,22 +4,22 @@ use std::sync::Arc;
 
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-use super::batches::{BatchQueue, RollingRestart};
 use crate::client::Client;
 use crate::error::{ErrorKind, Result};
 use crate::kv::Keys;
 use crate::recipes::config::namespace::{READERS, key_of};
 use crate::recipes::config::releases::report::Reports;
+use crate::recipes::config::subscribing::decide::batches::{BatchQueue, RollingRestart};
 use crate::view::{PrefixView, REREAD_PAUSE, ViewEvent};
 
 /// The place of a reader's report.
 #[derive(Clone)]
-pub(super) struct Position {
+pub(crate) struct Position {
     pub namespace: String,
     pub revision: i64,
 }
 
-pub(super) struct BatchWait {
+pub(crate) struct BatchWait {
     client: Client,
     restart: RollingRestart,
     notice: fn(&str),

@@ -32,25 +32,25 @@ pub struct RollingRestart {
 }
 
 impl RollingRestart {
-    pub(super) fn terms(self) -> BatchTerms {
+    pub(crate) fn terms(self) -> BatchTerms {
         BatchTerms { percent: self.percent, limit_ms: self.limit.min(LIMIT_MAX).as_millis() as u64 }
     }
 
     /// Returns the time at which the last batch would usually begin.
-    pub(super) fn delay_max(self) -> Duration {
+    pub(crate) fn delay_max(self) -> Duration {
         let rounds = ALL_PERCENT.div_ceil(self.percent.max(1));
         self.typical.min(LIMIT_MAX) * u32::from(rounds - 1)
     }
 }
 
 /// Returns how many of the readers restart at once.
-pub(super) fn slots(readers: usize, percent: u8) -> usize {
+pub(crate) fn slots(readers: usize, percent: u8) -> usize {
     (readers * usize::from(percent) / usize::from(ALL_PERCENT)).max(1)
 }
 
 /// Returns whether a new process gets a slot with the claim that it has written at the revision `position`. Each report
 /// comes with the revision that created its key.
-pub(super) fn grants_claim(reports: &[(i64, Report)], position: i64, percent: u8) -> bool {
+pub(crate) fn grants_claim(reports: &[(i64, Report)], position: i64, percent: u8) -> bool {
     // A reader without a version only extends this namespace, and restarts with the readers of another one.
     let members = reports.iter().filter(|(_, report)| report.restart.is_some() && !report.version.is_empty());
     // Routine starts do not count, or else workers that recycle would never find a free slot.
@@ -77,7 +77,7 @@ fn process_of(report: &Report) -> (&str, &str) {
 
 /// The reports of a namespace, as one waiting reader has received them.
 #[derive(Default)]
-pub(super) struct BatchQueue {
+pub(crate) struct BatchQueue {
     peers: BTreeMap<Bytes, Peer>,
     /// Time until which new processes delay the next slot. They share it, or else a crash loop would block all
     /// releases.

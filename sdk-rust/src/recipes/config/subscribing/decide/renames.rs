@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use super::reader::Loaded;
+use super::loaded::Loaded;
 use crate::error::{Error, ErrorKind, Result};
 
 /// Fails if `new` drops a value that the model has read in `old`, and adds one for which the model has no field.
-pub(super) fn check<T>(old: &Loaded<T>, new: &Loaded<T>) -> Result<()> {
+pub(crate) fn check<T>(old: &Loaded<T>, new: &Loaded<T>) -> Result<()> {
     let mut ignored =
         new.unused.paths().filter(|path| !old.unused.paths().any(|before| before == *path)).peekable();
     if ignored.peek().is_none() {

@@ -16,7 +16,7 @@ const PERIODS_MAX: u32 = 10;
 
 /// The reason for an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Cause {
+pub(crate) enum Cause {
     /// A publisher has written the head of a namespace, with all that belongs to it.
     Release,
     /// A reader has recorded the state of a release.
@@ -45,7 +45,7 @@ impl Cause {
     }
 }
 
-pub(super) struct Debounce {
+pub(crate) struct Debounce {
     /// The period that the application has chosen. Releases wait for it too.
     chosen: Option<Duration>,
     changed_at: Option<Instant>,

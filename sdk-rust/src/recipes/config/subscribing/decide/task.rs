@@ -8,21 +8,20 @@ use std::time::Duration;
 use serde::de::DeserializeOwned;
 
 use super::batches::RollingRestart;
-use super::builder::Source;
-use super::cache::{Cache, Cached};
-use super::feed::Received;
-use super::model::{self, Validate};
-use super::model_keeper::OwnModel;
-use super::reader::Loaded;
-use super::reason::Reason;
+use super::loaded::Loaded;
+use super::model::{self, OwnModel, Validate};
+use super::reason::{self, Reason};
 use crate::client::Client;
 use crate::error::{Error, ErrorKind, Result};
 use crate::recipes::config::formats::tree::{self, Items};
 use crate::recipes::config::releases::report::Identity;
 use crate::recipes::config::secrets::keys::KeyOptions;
+use crate::recipes::config::subscribing::events::Source;
+use crate::recipes::config::subscribing::read::cache::{Cache, Cached};
+use crate::recipes::config::subscribing::read::feed::Received;
 
 /// A valid configuration, which the application may still reject.
-pub(super) struct Candidate<T> {
+pub(crate) struct Candidate<T> {
     pub loaded: Arc<Loaded<T>>,
     /// One for each namespace; none if they are unknown.
     pub releases: Vec<i64>,
@@ -59,7 +58,7 @@ impl<T> Clone for Candidate<T> {
 }
 
 /// The items of an earlier release or of the cache. The validator sees them only if they are needed.
-pub(super) struct Earlier {
+pub(crate) struct Earlier {
     pub layers: BTreeMap<String, Items>,
     pub releases: Vec<i64>,
     pub revision: i64,
@@ -75,7 +74,7 @@ impl From<Cached> for Earlier {
 }
 
 /// The settings of a reader.
-pub(super) struct ConfigTask<T> {
+pub(crate) struct ConfigTask<T> {
     pub client: Client,
     /// Namespaces, ordered from lowest to highest precedence.
     pub namespaces: Vec<String>,
@@ -155,7 +154,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigTask<T> {
             self.namespaces.iter().filter_map(|name| decrypted.get_key_value(name)).collect();
         let (mut tree, alternative) = self.selection.trees(&ordered, locate).map_err(Reason::own)?;
 
-        super::reason::remember_secrets(&tree);
+        reason::remember_secrets(&tree);
         let value = model::accept(&mut tree, &alternative, old, self.validate.as_ref()).await;
         let (value, unused) = value.map_err(|error| {
             let step = if error.kind() == ErrorKind::Rejected { model::REJECTED } else { model::MISFIT };

@@ -17,6 +17,7 @@ use crate::recipes::config::models::model::Model;
 use crate::recipes::config::namespace::is_plain;
 use crate::recipes::config::releases::live_models::StoredModel;
 use crate::recipes::config::secrets::masking::Secrets;
+use crate::recipes::config::subscribing::decide::model::OwnModel;
 use crate::recipes::waiter::until_deleted;
 
 /// Readers wait for a random part of this before they take over, so that few of them send the model.
@@ -24,16 +25,8 @@ const TAKEOVER_SPREAD: Duration = Duration::from_millis(250);
 /// Pause after the store has refused the model, as it does with a full quota.
 const REFUSAL_PAUSE: Duration = Duration::from_secs(30);
 
-/// What a reader knows about its model.
-#[derive(Clone)]
-pub(super) struct OwnModel {
-    /// The JSON Schema.
-    pub schema: String,
-    pub profiles: Vec<String>,
-}
-
 /// Keeps a model stored on one lease, until it is dropped.
-pub(super) struct ModelKeeper {
+pub(crate) struct ModelKeeper {
     /// Empty if the model cannot be reported.
     pub digest: String,
     task: JoinSet<()>,

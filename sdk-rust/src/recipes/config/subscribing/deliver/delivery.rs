@@ -14,20 +14,21 @@ use futures_util::{StreamExt as _, stream};
 use serde::de::DeserializeOwned;
 use tokio::sync::{mpsc, oneshot, watch};
 
-use super::builder::{Rejection, Source};
-use super::feed::{Feed, Received, Update};
-use super::reader::{Follower, Loaded, State};
-use super::reason::Reason;
-use super::renames;
-use super::reporter::Progress;
+use super::follower::{Call, Follower, Request, State};
 use super::start::{First, Start};
-use super::task::{Candidate, ConfigTask, Earlier};
 use crate::error::{Error, ErrorKind, Result};
 use crate::metrics::meters::ReleaseMeter;
 use crate::recipes::config::releases::ledger;
 use crate::recipes::config::releases::report::{CheckKind, Phase};
 use crate::recipes::config::rules::{self, Outcome, ReleaseState};
 use crate::recipes::config::secrets::{cipher, encryption};
+use crate::recipes::config::subscribing::decide::loaded::Loaded;
+use crate::recipes::config::subscribing::decide::reason::Reason;
+use crate::recipes::config::subscribing::decide::renames;
+use crate::recipes::config::subscribing::decide::task::{Candidate, ConfigTask, Earlier};
+use crate::recipes::config::subscribing::events::{Rejection, Source};
+use crate::recipes::config::subscribing::read::feed::{Feed, Received, Update};
+use crate::recipes::config::subscribing::report::reporter::Progress;
 use crate::runtime;
 
 /// Time between two looks at the key file, while a release with encrypted secrets is invalid.
@@ -35,17 +36,6 @@ const KEY_FILE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Numbers the rejections. A forked child continues the sequence that its readers have seen.
 static REJECTIONS: AtomicU64 = AtomicU64::new(1);
-
-/// A call of the application.
-pub(super) enum Request<T> {
-    Confirm(Arc<T>, Result<(), String>),
-    /// The application has ended during its health check period, and does not start again in this process.
-    Abandon(Arc<T>, String),
-    Retry,
-}
-
-/// A request, and the channel for whether another configuration has replaced a failed one.
-pub(super) type Call<T> = (Request<T>, oneshot::Sender<bool>);
 
 /// The application's state with the configuration that it has received last.
 #[derive(PartialEq)]
@@ -84,7 +74,7 @@ enum Slot {
     NotGranted,
 }
 
-pub(super) struct Delivery<T> {
+pub(crate) struct Delivery<T> {
     task: ConfigTask<T>,
     state: watch::Sender<State<T>>,
     current: Arc<ArcSwap<Loaded<T>>>,

@@ -5,9 +5,6 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
-use super::builder::Source;
-use super::feed::Received;
-use super::status::Status;
 use super::task::{ConfigTask, Earlier};
 use crate::backoff::Backoff;
 use crate::error::Result;
@@ -15,13 +12,16 @@ use crate::recipes::config::formats::tree::Items;
 use crate::recipes::config::releases::readers::counting_report;
 use crate::recipes::config::releases::report::{Phase, Report};
 use crate::recipes::config::releases::states::Track;
+use crate::recipes::config::subscribing::events::Source;
+use crate::recipes::config::subscribing::read::feed::Received;
+use crate::recipes::config::subscribing::read::status::Status;
 
 /// Time for reading a release, also through a short outage.
 const READ_MAX: Duration = Duration::from_secs(10);
 
 /// A release of the namespace that is in doubt. All other namespaces supply their stable one.
 #[derive(Clone, Copy)]
-pub(super) enum Fallback {
+pub(crate) enum Fallback {
     Stable,
     /// The release with this number, which the other readers run.
     Running(i64),
@@ -41,7 +41,7 @@ impl Fallback {
 
 /// What the live readers of a namespace run.
 #[derive(Clone, Copy, PartialEq)]
-pub(super) enum Fleet {
+pub(crate) enum Fleet {
     /// There is none that has worked.
     Absent,
     /// All run the newest release in good health.

@@ -7,12 +7,8 @@ use futures_util::future::{OptionFuture, join_all};
 use tokio::sync::{oneshot, watch};
 
 use super::batch_wait::{BatchWait, Position};
-use super::batches::{RollingRestart, grants_claim};
-use super::feed::Received;
-use super::model_keeper::{ModelKeeper, OwnModel};
+use super::model_keeper::ModelKeeper;
 use super::recorder::{Recorder, has_unseen_failure};
-use super::status::Statuses;
-use super::task::ConfigTask;
 use crate::backoff::Backoff;
 use crate::client::Client;
 use crate::error::{ErrorKind, Result};
@@ -25,6 +21,11 @@ use crate::recipes::config::releases::report::{
     CheckKind, Identity, Phase, REJECTION_CHARS_MAX, Report, Unused,
 };
 use crate::recipes::config::rules::Outcome;
+use crate::recipes::config::subscribing::decide::batches::{RollingRestart, grants_claim};
+use crate::recipes::config::subscribing::decide::model::OwnModel;
+use crate::recipes::config::subscribing::decide::task::ConfigTask;
+use crate::recipes::config::subscribing::read::feed::Received;
+use crate::recipes::config::subscribing::read::status::Statuses;
 use crate::session::Session;
 
 /// Time for which the report of a dead reader remains.
@@ -32,7 +33,7 @@ const TTL: Duration = Duration::from_secs(10);
 
 /// The state of a reader. Its lists have one element for each namespace, or none while they are unknown.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct Progress {
+pub(crate) struct Progress {
     pub revisions: Vec<i64>,
     pub version: String,
     /// The releases of the last accepted configuration.
@@ -63,7 +64,7 @@ async fn put_report(client: &Client, key: &str, lease: i64, mut report: Report) 
     Ok(client.put_with(put(&report)).await?.header.revision)
 }
 
-pub(super) struct Reporter {
+pub(crate) struct Reporter {
     client: Client,
     namespaces: Vec<String>,
     identity: Identity,

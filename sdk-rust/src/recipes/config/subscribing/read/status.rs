@@ -8,7 +8,7 @@ use crate::recipes::config::rules::ReleaseState;
 
 /// The release that a reader receives from one namespace.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct Status {
+pub(crate) struct Status {
     pub namespace: String,
     pub track: Track,
     pub rollout: Option<Rollout>,
@@ -46,7 +46,7 @@ impl Status {
 
 /// One status for each namespace with releases, ending with the reader's own. A passive reader has none.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct Statuses(pub Vec<Status>);
+pub(crate) struct Statuses(pub Vec<Status>);
 
 impl Statuses {
     /// Returns the failure that stops the configuration `version`, and the namespace that stores it.

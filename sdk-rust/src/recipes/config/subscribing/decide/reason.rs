@@ -16,7 +16,7 @@ const SECRET_ENDINGS: [&str; 8] =
     ["password", "passwd", "secret", "token", "apikey", "accesskey", "secretkey", "privatekey"];
 
 /// Keeps the texts of a configuration that are named like secrets out of all that the application stores (C-21).
-pub(super) fn remember_secrets(tree: &Value) {
+pub(crate) fn remember_secrets(tree: &Value) {
     let is_secret = |name: &str| {
         let letters = String::from_iter(name.chars().filter(char::is_ascii_alphabetic)).to_ascii_lowercase();
         SECRET_ENDINGS.iter().any(|ending| letters.ends_with(ending))
@@ -38,7 +38,7 @@ pub(super) fn remember_secrets(tree: &Value) {
 
 /// The reason for a rejection.
 #[derive(Clone, PartialEq)]
-pub(super) struct Reason {
+pub(crate) struct Reason {
     kind: ErrorKind,
     text: String,
     /// The step that failed and its paths; `None` if the text is Folkmoot's own, which repeats no value (C-11).

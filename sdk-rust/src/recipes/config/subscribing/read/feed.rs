@@ -26,7 +26,7 @@ use crate::view::{PrefixView, REREAD_PAUSE, ViewEvent};
 
 /// The content of all namespaces. The lists have one element for each.
 #[derive(Clone, Default)]
-pub(super) struct Received {
+pub(crate) struct Received {
     pub layers: BTreeMap<String, Items>,
     pub releases: Vec<i64>,
     pub revisions: Vec<i64>,
@@ -64,13 +64,13 @@ impl Received {
     }
 }
 
-pub(super) enum Update {
+pub(crate) enum Update {
     Received(Received),
     Stale,
     TooLarge(Error),
 }
 
-pub(super) struct Feed {
+pub(crate) struct Feed {
     client: Client,
     namespaces: Vec<String>,
     identity: Option<Identity>,

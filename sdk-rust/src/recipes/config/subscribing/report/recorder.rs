@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::status::{Status, Statuses};
 use crate::client::Client;
 use crate::error::{Error, ErrorKind, Result};
 use crate::kv::{Compare, Delete, Get, Is, Keys, Put, Txn};
@@ -14,6 +13,7 @@ use crate::recipes::config::releases::readers::counting_report;
 use crate::recipes::config::releases::report::{CheckKind, Phase, Report};
 use crate::recipes::config::releases::states::{Findings, REASON_CHARS_MAX, Track};
 use crate::recipes::config::rules::{self, Decision, Evidence, Outcome, ReleaseState};
+use crate::recipes::config::subscribing::read::status::{Status, Statuses};
 
 /// In a namespace with up to this many readers, each reads the reports as soon as it has accepted a release.
 const FEW_READERS: i64 = 32;
@@ -24,7 +24,7 @@ const AFTER_FAILURE: Duration = Duration::from_secs(5);
 const ATTEMPTS_MAX: usize = 8;
 
 /// Records the outcome of one configuration in one reader.
-pub(super) struct Recorder<'a> {
+pub(crate) struct Recorder<'a> {
     pub client: Client,
     pub id: String,
     /// The lease of the reader's own report, or 0.
@@ -212,7 +212,7 @@ fn awaits(report: &Report, status: &Status, findings: &Findings, state: ReleaseS
 }
 
 /// Returns whether the store has a failure that the reader has not received yet.
-pub(super) async fn has_unseen_failure(client: &Client, statuses: &Statuses) -> Result<bool> {
+pub(crate) async fn has_unseen_failure(client: &Client, statuses: &Statuses) -> Result<bool> {
     for status in &statuses.0 {
         let failure = match client.get(status.state_key()).await {
             Err(error) if error.kind() == ErrorKind::PermissionDenied => None,

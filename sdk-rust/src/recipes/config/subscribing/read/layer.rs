@@ -14,7 +14,7 @@ use crate::recipes::config::rules::{self, ReleaseState};
 use crate::view::PrefixView;
 
 /// Starts to follow a namespace. A role that may read only the items takes no part in rollouts.
-pub(super) async fn open(client: &Client, namespace: &str) -> Result<PrefixView> {
+pub(crate) async fn open(client: &Client, namespace: &str) -> Result<PrefixView> {
     // A plain namespace is a prefix of ordinary keys: it has only items, and no releases or rollouts.
     if !is_plain(namespace) {
         match PrefixView::of_keys(client, live_keys(namespace)).await {
@@ -27,7 +27,7 @@ pub(super) async fn open(client: &Client, namespace: &str) -> Result<PrefixView>
 }
 
 /// The content of one namespace.
-pub(super) struct Layer {
+pub(crate) struct Layer {
     pub items: Items,
     /// `None` for a prefix of plain keys.
     pub status: Option<Status>,
@@ -35,7 +35,7 @@ pub(super) struct Layer {
 }
 
 /// Returns what a reader receives. A damaged head must not stop an application, so it counts as missing.
-pub(super) fn read(namespace: &str, view: &PrefixView, identity: Option<&Identity>) -> Layer {
+pub(crate) fn read(namespace: &str, view: &PrefixView, identity: Option<&Identity>) -> Layer {
     let mut items = items_of(namespace, view.values());
     if is_plain(namespace) {
         return Layer { items: without_folders(&items), status: None, retries: 0 };
@@ -79,7 +79,7 @@ pub(super) fn read(namespace: &str, view: &PrefixView, identity: Option<&Identit
 }
 
 /// Returns whether the namespace's schema marks a secret, or the reader cannot tell because the head is unreadable.
-pub(super) fn may_have_secrets(namespace: &str, view: &PrefixView) -> bool {
+pub(crate) fn may_have_secrets(namespace: &str, view: &PrefixView) -> bool {
     if is_plain(namespace) {
         // Such a prefix can cover the items of a namespace.
         return namespace.starts_with("config/");
@@ -91,7 +91,7 @@ pub(super) fn may_have_secrets(namespace: &str, view: &PrefixView) -> bool {
 }
 
 /// Returns the path of each item from [`read`], and the revision that has written its value.
-pub(super) fn writes(namespace: &str, view: &PrefixView, items: &Items) -> Vec<(String, Option<i64>)> {
+pub(crate) fn writes(namespace: &str, view: &PrefixView, items: &Items) -> Vec<(String, Option<i64>)> {
     let prefix = items_prefix(namespace);
     let staged = view.get(key_of(namespace, STAGED).as_bytes());
     let writes = items.iter().map(|(path, value)| {

@@ -1,81 +1,21 @@
 //! Read handle for a configuration that is kept in sync with the store by the task in [`super::delivery`].
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use arc_swap::{ArcSwap, Guard};
 use futures_util::Stream;
 use serde_json::Value;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::oneshot;
 
-use super::builder::{ConfigChange, ConfigEvent, Rejection, Source};
-use super::delivery::{Call, Request};
-use super::reporter::Progress;
+use super::follower::{Follower, Request, State};
 use crate::error::{Error, Result};
-use crate::recipes::config::formats::tree::{self, Items};
-use crate::recipes::config::releases::report::Unused;
+use crate::recipes::config::formats::tree;
+use crate::recipes::config::subscribing::decide::loaded::Loaded;
+use crate::recipes::config::subscribing::events::{ConfigChange, ConfigEvent};
 use crate::recipes::wait_queue::WITHDRAWAL_MAX;
 use crate::runtime;
-use crate::transport::Connections;
 
-pub(super) struct Loaded<T> {
-    pub value: Arc<T>,
-    pub unused: Unused,
-    pub tree: Value,
-    pub revision: i64,
-    pub source: Source,
-    /// The items as stored, so with their ciphertexts.
-    pub layers: BTreeMap<String, Items>,
-    /// Whether a value was decrypted.
-    pub has_secrets: bool,
-}
-
-impl<T> Loaded<T> {
-    pub fn has_same_values(&self, other: &Self) -> bool {
-        std::ptr::eq(self, other) || tree::is_same(&self.tree, &other.tree)
-    }
-}
-
-pub(super) struct State<T> {
-    pub loaded: Arc<Loaded<T>>,
-    /// Counts the returns to the accepted configuration. Each needs a confirmation, also from an application that has
-    /// skipped the change before it.
-    pub returns: u64,
-    /// The most recently rejected update, with its sequence number.
-    pub rejected: Option<(u64, Rejection)>,
-    /// Whether the connection to the store is lost.
-    pub is_stale: bool,
-}
-
-/// The task that follows the store in one process. Dropping it stops the task.
-pub(super) struct Follower<T> {
-    pub pid: u32,
-    pub states: watch::Receiver<State<T>>,
-    pub task: tokio::task::AbortHandle,
-    /// The reporter ends with its last sender.
-    pub progress: watch::Sender<Progress>,
-    /// The reporter's task, and the connections that it needs to delete its report.
-    pub reporting: Option<(tokio::task::JoinHandle<()>, Arc<Connections>)>,
-    pub call: mpsc::Sender<Call<T>>,
-}
-
-impl<T> Drop for Follower<T> {
-    fn drop(&mut self) {
-        if self.pid == runtime::pid() {
-            self.task.abort();
-            // If the client closed before the report is deleted, publishers would wait for this reader.
-            if let Some((reporter, connections)) = self.reporting.take() {
-                connections.spawn_cleanup(async move { drop(reporter.await) });
-            }
-        } else {
-            std::mem::forget(self.reporting.take());
-            // The last receiver would take a lock that a thread of the parent may have held during the fork.
-            std::mem::forget((self.states.clone(), self.progress.clone(), self.call.clone()));
-        }
-    }
-}
-
-pub(super) struct Shared<T> {
+pub(crate) struct Shared<T> {
     pub current: Arc<ArcSwap<Loaded<T>>>,
     pub follower: ArcSwap<Follower<T>>,
     /// Starts another follower from `current`, in a forked child (CF-13).
@@ -108,7 +48,7 @@ impl<T> Clone for ConfigWatch<T> {
 }
 
 impl<T> ConfigWatch<T> {
-    pub(super) fn new(shared: Shared<T>) -> Self {
+    pub(crate) fn new(shared: Shared<T>) -> Self {
         Self { shared: Arc::new(shared), seen: None, returns: 0, rejected: 0, was_stale: false }
     }
 
