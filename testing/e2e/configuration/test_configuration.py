@@ -8,8 +8,7 @@ import subprocess
 from pathlib import Path
 
 import pytest
-from stage import HERE, PATIENCE, request, until
-from test_consumers import GATEWAYS
+from stage import HERE, PATIENCE, nginx_command, request, until
 
 both_stores = pytest.mark.parametrize("stage", ["folkmoot", "etcd"], indirect=True)
 
@@ -271,7 +270,7 @@ def test_nginx_follows_the_rendered_file_and_never_gets_a_bad_one(stage):
     stage.write("nginx.j2", template.replace("8000", str(stage.front)))
     stage.cli("config", "set", "edge", "timeout", "5s")
     assert start(stage, "render", "render", "nginx.j2:nginx.conf", "--once").wait(PATIENCE) == 0
-    command = GATEWAYS["nginx"](stage, stage.folder / "nginx.conf")
+    command = nginx_command(stage.folder / "nginx.conf")
     nginx = stage.start("nginx", *command)
     until(lambda: request(stage.front, "/").status == 502)
     check = f"--check={shlex.join(map(str, command))} -t -c $FOLKMOOT_FILE"

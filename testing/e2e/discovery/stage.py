@@ -1,4 +1,4 @@
-"""A store, an agent and other programs on loopback, for the tests of discovery and their benchmark."""
+"""A store, an agent and other programs on loopback, for the tests of discovery and configuration."""
 
 import contextlib
 import http.client
@@ -47,6 +47,10 @@ def java(project):
     """Returns the command for a project that `install` has compiled."""
     libraries = (INSTALLED / f"{project}.classpath").read_text()
     return ["java", "-XX:TieredStopAtLevel=1", "-cp", f"{INSTALLED / project}:{libraries}", "discovery.Main"]
+
+
+def nginx_command(file):
+    return [CONDA / "nginx", "-e", "stderr", "-g", f"daemon off; pid {file}.pid; user root;", "-c", file]
 
 
 def kill(process):

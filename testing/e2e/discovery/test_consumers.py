@@ -13,7 +13,7 @@ import threading
 import time
 
 import pytest
-from stage import CONDA, HERE, INSTALLED, PATIENCE, java, kill, request, until
+from stage import CONDA, HERE, INSTALLED, PATIENCE, java, kill, nginx_command, request, until
 
 IS_NIGHTLY = bool(os.environ.get("NIGHTLY"))
 OUTAGE = 60 if IS_NIGHTLY else 0
@@ -55,15 +55,7 @@ def go(stage):
 
 GATEWAYS = {
     "haproxy": lambda stage, file: ["haproxy", "-n", "100", "-f", file],
-    "nginx": lambda stage, file: [
-        CONDA / "nginx",
-        "-e",
-        "stderr",
-        "-g",
-        f"daemon off; pid {file}.pid; user root;",
-        "-c",
-        file,
-    ],
+    "nginx": lambda stage, file: nginx_command(file),
     "traefik": traefik,
     "envoy": lambda stage, file: [INSTALLED / "bin/envoy", "--disable-hot-restart", "-l", "warn", "-c", file],
     "spring": spring,

@@ -10,7 +10,8 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import jwt
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
-from harness import HANG_SECONDS, HOST, ErrorResponse, b64, until
+from harness import HANG_SECONDS, HOST, b64, until
+from member_calls import refusal
 
 ROOT_LOGIN = "--user=root:secret"
 SUBJECT = "system:serviceaccount:shop:web"
@@ -130,15 +131,6 @@ def start_with_file(site, issuers_file, count=1, flags=()):
 def log_in(member, password, name="k8s"):
     """Returns the token of a login. Retries, because the member may still be fetching the keys."""
     return until(lambda: member.call("auth/authenticate", name=name, password=password))["token"]
-
-
-def refusal(member, path, token=None, **fields):
-    """Returns the message of a call's error, or an empty text if it succeeds."""
-    try:
-        member.call(path, token, **fields)
-    except ErrorResponse as error:
-        return json.loads(error.body)["message"]
-    return ""
 
 
 def login_refusal(member, password, name="k8s"):

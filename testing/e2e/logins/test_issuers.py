@@ -11,6 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from harness import b64, until
+from inspection import expect, firing
 from issuer import (
     ALGORITHMS,
     CURVES,
@@ -22,11 +23,10 @@ from issuer import (
     log_in,
     login_refusal,
     open_watch,
-    refusal,
     start,
     url64,
 )
-from test_inspect import expect, firing
+from member_calls import refusal
 
 USER = f"k8s:{SUBJECT}"
 WHO_AM_I = "folkmoot/logins/whoami"

@@ -2,11 +2,11 @@
 
 import json
 import time
-import urllib.request
 
 import pytest
-from harness import HANG_SECONDS, until
-from issuer import ROOT_LOGIN, SUBJECT, Issuer, Key, log_in, login_refusal, open_watch, refusal, start
+from harness import until
+from issuer import ROOT_LOGIN, SUBJECT, Issuer, Key, log_in, login_refusal, open_watch, start
+from member_calls import console, refusal
 
 WHO_AM_I = "folkmoot/logins/whoami"
 
@@ -28,15 +28,6 @@ def launch(*members):
         member.launch()
     for member in members:
         member.ready(lambda: member.call("auth/status"))
-
-
-def console(member, name, arguments, cookie=""):
-    """Calls the console as if through a load balancer. Returns the result, and the cookie that the call has set."""
-    headers = {"Host": "localhost", "Origin": "http://localhost", "Cookie": cookie}
-    request = urllib.request.Request(f"{member.url}/console/api/{name}", json.dumps(arguments).encode(), headers)
-    without_proxy = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-    with without_proxy.open(request, timeout=HANG_SECONDS) as response:
-        return json.load(response), response.headers.get("Set-Cookie", "").partition(";")[0]
 
 
 def members_up(member, cookie):

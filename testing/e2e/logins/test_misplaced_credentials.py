@@ -11,7 +11,8 @@ from dataclasses import dataclass
 
 import pytest
 from harness import HOST, b64, until
-from issuer import Issuer, log_in, refusal, start
+from issuer import Issuer, log_in, start
+from member_calls import refusal
 
 CANARY = "canary"
 WITHOUT_SCHEME = f"kim:{CANARY}@{HOST}:9"

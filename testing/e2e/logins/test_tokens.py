@@ -7,8 +7,9 @@ import time
 import urllib.request
 
 from harness import b64, until
-from issuer import ROOT_LOGIN, SUBJECT, Issuer, log_in, login_refusal, open_watch, refusal, start
-from test_inspect import expect, firing, run_inspect
+from inspection import expect, firing, run_inspect
+from issuer import ROOT_LOGIN, SUBJECT, Issuer, log_in, login_refusal, open_watch, start
+from member_calls import refusal
 
 
 def test_a_token_works_until_it_is_revoked_or_ends(site):

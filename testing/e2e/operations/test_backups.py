@@ -9,7 +9,7 @@ from datetime import datetime, timedelta, timezone
 
 import pytest
 from harness import HOST, b64, until
-from test_inspect import expect
+from inspection import expect
 
 OFTEN = "--backup-changes-interval=100ms"
 # Only `backup now`, a start and a change of users then end a change file.

@@ -10,7 +10,7 @@ import urllib.request
 
 import pytest
 from harness import ErrorResponse, form_cluster, start_all, until
-from test_inspect import expect
+from inspection import expect
 
 QUICK = ["--heartbeat-interval=30", "--election-timeout=300"]
 

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 from harness import FOLKMOOT, ROOT, until
 from deployment import CHART, Kubernetes, Machine, release, run, tool
-from test_login_lifetime import console
+from member_calls import console
 
 FEATURES = (
     "--set=agent.enabled=true,agent.tokenSecret=tokens,monitoring.dashboard=true,importArgs={--follow},"

@@ -3,7 +3,7 @@
 import itertools
 import re
 
-from issuer import refusal
+from member_calls import refusal
 
 FOLDERS = {"register": "services/", "publish": "config/", "config-report": "config/"}
 READ_ONLY = {"observe", "discover", "config"}

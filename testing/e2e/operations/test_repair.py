@@ -5,7 +5,8 @@ import shutil
 
 import pytest
 from harness import ErrorResponse, b64, start_all, until
-from test_inspect import expect, firing, nightly
+from inspection import expect, firing
+from test_inspect import nightly
 
 REPAIRED = "repaired this member"
 KEYS = 12

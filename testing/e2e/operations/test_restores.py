@@ -21,8 +21,8 @@ import zlib
 
 import pytest
 from harness import FOLKMOOT, start_all, until
+from inspection import expect
 from test_backups import RARELY, files, histories, key_file, restored, saved
-from test_inspect import expect
 from test_migration import PLAIN, QUICK, database, programs, row, save, signed
 
 BUMP = 10**9

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 from harness import FOLKMOOT, start_all, until
-from test_inspect import firing, run_inspect
+from inspection import firing, run_inspect
 
 pytestmark = pytest.mark.nightly
 
