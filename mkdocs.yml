@@ -162,6 +162,7 @@ nav:
       - Releasing: internals/releasing.md
       - Backlog: internals/backlog.md
       - Verifier of certificates: ../libs/trust/README.md
+      - Formats of configuration: ../sdk-rust/formats/README.md
       - Text files and quoting: ../libs/text/README.md
       - Testing:
           - Test tools: ../testing/README.md

@@ -141,6 +141,17 @@ pub struct Error(Box<Details>);
 /// Result of the calls in this crate.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
+#[cfg(feature = "config")]
+impl From<folkmoot_formats::Error> for Error {
+    fn from(error: folkmoot_formats::Error) -> Self {
+        let kind = match error.kind() {
+            folkmoot_formats::ErrorKind::InvalidConfig => ErrorKind::InvalidConfig,
+            folkmoot_formats::ErrorKind::InvalidArgument => ErrorKind::InvalidArgument,
+        };
+        Self::new(kind, error.message())
+    }
+}
+
 impl Error {
     /// Creates an error. For the crates that build on this one.
     #[doc(hidden)]

@@ -48,7 +48,7 @@ impl LeaseFile {
     pub fn create(scope: &str) -> io::Result<Self> {
         let (folder, lock_domain) = os::shared_memory()?;
         let hash = Sha256::digest(format!("{lock_domain} {scope}"));
-        let hash: String = hash[..SCOPE_BYTES].iter().map(|byte| format!("{byte:02x}")).collect();
+        let hash = base16ct::lower::encode_string(&hash[..SCOPE_BYTES]);
         let stem = format!("{PREFIX}{hash}-");
         let path = folder.join(format!("{stem}{:016x}", crate::unique::short_number()));
 

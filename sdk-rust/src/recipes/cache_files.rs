@@ -14,24 +14,12 @@ pub(super) fn write(dir: &Path, cluster_id: u64, name: &str, content: &[u8]) -> 
     let folder = dir.join(format!("{cluster_id:x}"));
     fs::create_dir_all(&folder)?;
 
-    // Use a unique temporary name, because several writers may share the directory.
-    let temporary = folder.join(name).with_extension(format!("{:x}.new", crate::unique::short_number()));
-    if let Err(error) = create(&temporary, content).and_then(|()| fs::rename(&temporary, folder.join(name))) {
-        // Best-effort cleanup: the temporary file might not exist, and the caller needs the original error.
-        let _ = fs::remove_file(&temporary);
-        return Err(error);
-    }
+    let mut file = tempfile::NamedTempFile::with_suffix_in(".new", &folder)?;
+    file.write_all(content)?;
+    file.as_file().sync_all()?;
+    file.persist(folder.join(name))?;
     // Windows cannot open a directory as a file.
     if cfg!(unix) { fs::File::open(folder)?.sync_all() } else { Ok(()) }
-}
-
-fn create(path: &Path, content: &[u8]) -> io::Result<()> {
-    let mut options = fs::OpenOptions::new();
-    #[cfg(unix)]
-    std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
-    let mut file = options.write(true).create_new(true).open(path)?;
-    file.write_all(content)?;
-    file.sync_all()
 }
 
 /// Returns the paths of the files with this name, in the folders of all clusters.

@@ -4,5 +4,5 @@ use sha2::{Digest as _, Sha256};
 
 /// Returns the SHA-256 hash in hexadecimal digits.
 pub(super) fn sha256_hex(bytes: &[u8]) -> String {
-    Sha256::digest(bytes).iter().map(|byte| format!("{byte:02x}")).collect()
+    base16ct::lower::encode_string(&Sha256::digest(bytes))
 }

@@ -6,10 +6,10 @@ use std::fs;
 use bytes::Bytes;
 use percent_encoding::percent_decode_str;
 use serde_json::{Value, json};
+use folkmoot_formats::item::Reading;
+use folkmoot_formats::slots::{ItemText, Replacements, Scalar};
+use folkmoot_formats::tree::{Items, Selection};
 
-use super::formats::item::Reading;
-use super::formats::slots::{ItemText, Replacements, Scalar};
-use super::formats::tree::{Items, Selection};
 use super::releases::ledger::Rollout;
 use super::rules::{self, Evidence, Outcome, ReleaseState, Start};
 use super::secrets::cipher::{self, Binding, Keyring, Recipients};
@@ -62,7 +62,7 @@ fn trees(layers: &[BTreeMap<&str, &str>], profiles: Vec<String>) -> Option<(Valu
 
     let namespace = String::new();
     let layers: Vec<_> = decrypted.iter().map(|items| (&namespace, items)).collect();
-    Selection::new(Reading::Default, profiles).ok()?.trees(&layers, |error, _| error).ok()
+    Selection::new(Reading::Default, profiles).ok()?.trees(&layers, |_| String::new()).ok()
 }
 
 fn item_case(case: &str) -> Value {

@@ -19,11 +19,11 @@
 //! [`typed`](Config::typed) for how items are combined into a typed value. `docs/decisions/0037-releases.md` lists the
 //! other keys.
 
-mod formats;
 #[cfg(test)]
 mod go_vectors;
 mod models;
 mod namespace;
+mod paths;
 mod publishing;
 pub(super) mod releases;
 mod rules;
@@ -31,14 +31,14 @@ mod secrets;
 mod subscribing;
 
 #[doc(hidden)]
-pub use formats::item::{Reading, parse_as_written};
+pub use folkmoot_formats::item::{Reading, parse_as_written};
 #[doc(hidden)]
-pub use formats::marks::Marked;
+pub use folkmoot_formats::marks::Marked;
 #[doc(hidden)]
-pub use formats::paths::DOCUMENT_SUFFIXES;
-pub use formats::paths::{Found, Lookup, NameKind};
+pub use paths::DOCUMENT_SUFFIXES;
+pub use paths::{Found, Lookup, NameKind};
 #[doc(hidden)]
-pub use formats::scalars::{OCTAL_ADVICE, is_ambiguous_octal};
+pub use folkmoot_formats::scalars::{OCTAL_ADVICE, is_ambiguous_octal};
 #[doc(hidden)]
 pub use models::outline::SettingKind;
 pub use namespace::Config;

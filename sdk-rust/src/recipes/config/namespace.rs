@@ -1,9 +1,9 @@
 //! The handle of a namespace, and the names of its keys.
 
 use bytes::Bytes;
+use folkmoot_formats::tree::Items;
 
-use super::formats::paths::Lookup;
-use super::formats::tree::Items;
+use crate::recipes::config::paths::Lookup;
 use super::secrets::cipher::Binding;
 use super::secrets::keys::KeyOptions;
 use crate::client::Client;

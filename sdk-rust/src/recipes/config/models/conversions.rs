@@ -1,8 +1,7 @@
 //! The conversions of a lenient model, such as pydantic's or zod's `coerce`.
 
 use serde_json::Value;
-
-use crate::recipes::config::formats::scalars::{is_ambiguous_octal, yaml_1_2};
+use folkmoot_formats::scalars::{is_ambiguous_octal, yaml_1_2};
 
 /// Returns the other values that such a model may take `value` for.
 pub(super) fn of(value: &Value) -> Vec<Value> {

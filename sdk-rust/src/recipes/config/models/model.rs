@@ -5,12 +5,12 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use folkmoot_formats::item::Reading;
+use folkmoot_formats::pointers;
+use folkmoot_formats::tree::{Items, Selection};
 
 use super::outline;
 use crate::error::{Error, Result};
-use crate::recipes::config::formats::item::Reading;
-use crate::recipes::config::formats::pointers;
-use crate::recipes::config::formats::tree::{Items, Selection};
 use crate::recipes::config::secrets::masking::Secrets;
 use crate::recipes::config::secrets::schema;
 
@@ -149,5 +149,5 @@ pub(crate) fn trees(
 ) -> Result<(Value, Value)> {
     let unnamed = String::new();
     let layers = Vec::from_iter(bases.iter().chain([own]).map(|items| (&unnamed, items)));
-    Selection::new(reading, profiles.to_vec())?.trees(&layers, |error, _| error)
+    Ok(Selection::new(reading, profiles.to_vec())?.trees(&layers, |_| String::new())?)
 }

@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde_json::{Value, json};
+use folkmoot_formats::item::Reading;
+use folkmoot_formats::{edit, pointers};
+use folkmoot_formats::tree::{self, Items};
 
 use super::model::{Model, trees};
-use super::outline::{self, describing, name_of};
 use super::{CONVERTS, UNCHECKED, conversions};
+use super::outline::{self, describing, name_of};
 use crate::error::Result;
-use crate::recipes::config::formats::item::Reading;
-use crate::recipes::config::formats::tree::{self, Items};
-use crate::recipes::config::formats::{edit, pointers};
 use crate::recipes::config::secrets::schema::{self, Checker, Fault, FaultKind, Walk};
 
 /// Number of the faults, names or readers that one sentence lists.

@@ -4,10 +4,10 @@ use std::collections::HashSet;
 
 use serde::Serialize;
 use serde_json::{Value, json};
+use folkmoot_formats::pointers;
+use folkmoot_formats::slots::written_text;
 
 use crate::error::Result;
-use crate::recipes::config::formats::pointers;
-use crate::recipes::config::formats::slots::written_text;
 use crate::recipes::config::secrets::schema::{self, Walk};
 
 pub(crate) const SETTINGS_MAX: usize = 2000;

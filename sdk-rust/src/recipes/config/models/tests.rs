@@ -4,11 +4,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use proptest::prelude::*;
 use serde_json::{Value, json};
+use folkmoot_formats::tree::Items;
 
 use super::model::Model;
 use super::objections::{Audience, Objections, Trial};
 use super::outline::{self, name_of};
-use crate::recipes::config::formats::tree::Items;
 use crate::recipes::config::secrets::masking::Secrets;
 
 type Texts<'a> = &'a [(&'a str, &'a str)];

@@ -2,9 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use folkmoot_formats::tree::Items;
+
 use super::plan::Plan;
 use crate::error::{Error, ErrorKind, Result};
-use crate::recipes::config::formats::tree::Items;
 use crate::recipes::config::models::objections::{Audience, Objections, Trial};
 use crate::recipes::config::namespace::Config;
 use crate::recipes::config::releases::history::Snapshot;

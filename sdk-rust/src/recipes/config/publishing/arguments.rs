@@ -1,9 +1,10 @@
 //! The limits of a publication, and the checks that need no store.
 
+use folkmoot_formats::limits::CHANGE_BYTES_MAX;
+use folkmoot_formats::tree::Changes;
+
 use super::publish::{Action, Publish, PublishOptions};
 use crate::error::{Error, Result};
-use crate::recipes::config::formats::limits::CHANGE_BYTES_MAX;
-use crate::recipes::config::formats::tree::Changes;
 
 /// A store accepts 128 operations by default, and a release needs some for itself.
 const ITEMS_MAX: usize = 120;

@@ -1,9 +1,10 @@
 //! Works out what a publication, a rollback, a promotion or an abort does to a namespace.
 
+use folkmoot_formats::tree::Items;
+
 use super::publish::{Action, Publish};
 use super::rollouts;
 use crate::error::{Error, ErrorKind, Result};
-use crate::recipes::config::formats::tree::Items;
 use crate::recipes::config::releases::history::Snapshot;
 use crate::recipes::config::releases::ledger::{ReleaseKind, Rollout};
 use crate::recipes::config::releases::states::Track;

@@ -3,18 +3,18 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use folkmoot_formats::tree::{self, Items};
 
 use super::plan::Plan;
 use super::publish::{Action, Publish};
 use crate::error::{Error, Result};
-use crate::recipes::config::formats::tree::{self, Items};
 use crate::recipes::config::releases::history::Snapshot;
 use crate::recipes::config::releases::ledger::{self, ReleaseKind};
 use crate::recipes::config::secrets::cipher::{Keyring, Recipients};
+use crate::recipes::config::secrets::schema;
 use crate::recipes::config::secrets::encryption::{self, ChosenCiphertexts, Encryption};
 use crate::recipes::config::secrets::keys::KeyOptions;
 use crate::recipes::config::secrets::masking::Secrets;
-use crate::recipes::config::secrets::schema;
 use crate::runtime;
 
 impl Publish {

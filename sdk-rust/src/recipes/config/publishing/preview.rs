@@ -1,12 +1,12 @@
 //! What an action would change. The command line and the console show this, and then tie the action to it.
 
 use bytes::Bytes;
+use folkmoot_formats::slots;
+use folkmoot_formats::tree::Items;
 
 use super::publish::Publish;
 use crate::error::{ErrorKind, Result};
 use crate::kv::Get;
-use crate::recipes::config::formats::slots;
-use crate::recipes::config::formats::tree::Items;
 use crate::recipes::config::namespace::{Config, items_prefix};
 use crate::recipes::config::releases::history::Snapshot;
 use crate::recipes::config::releases::ledger::ReleaseKind;

@@ -4,11 +4,11 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use folkmoot_formats::tree::Changes;
 
 use super::advice::ModelCheck;
 use crate::error::Result;
-use crate::recipes::config::formats::paths::Lookup;
-use crate::recipes::config::formats::tree::Changes;
+use crate::recipes::config::paths::Lookup;
 use crate::recipes::config::namespace::{Config, SCHEMA};
 use crate::recipes::config::releases::history::Snapshot;
 use crate::recipes::config::releases::ledger::{Head, Rollout};

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 
 use serde::Serialize;
+use folkmoot_formats::item;
+use folkmoot_formats::tree::Changes;
 
 use crate::error::{ErrorKind, Result};
 use crate::kv::{Compare, Is, Put};
-use crate::recipes::config::formats::item;
-use crate::recipes::config::formats::tree::Changes;
 use crate::recipes::config::namespace::{Config, RECORDS, VALUES};
 use crate::recipes::config::releases::history::{Release, Snapshot};
 use crate::recipes::config::releases::ledger::{self, Record};

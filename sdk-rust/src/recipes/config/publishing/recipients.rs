@@ -3,10 +3,10 @@
 use std::path::PathBuf;
 
 use bytes::Bytes;
+use folkmoot_formats::slots::Scalar;
+use folkmoot_formats::tree::Items;
 
 use crate::error::Result;
-use crate::recipes::config::formats::slots::Scalar;
-use crate::recipes::config::formats::tree::Items;
 use crate::recipes::config::namespace::{Config, RECIPIENTS};
 use crate::recipes::config::releases::history::Snapshot;
 use crate::recipes::config::secrets::cipher::{Keyring, Recipients, is_ciphertext};

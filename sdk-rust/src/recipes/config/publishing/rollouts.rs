@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::recipes::config::formats::tree::Items;
+use folkmoot_formats::tree::Items;
+
 use crate::recipes::config::releases::history::Snapshot;
 use crate::recipes::config::releases::ledger::{self, ReleaseKind};
 use crate::recipes::config::secrets::masking::Placed;

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use futures_util::FutureExt as _;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
+use folkmoot_formats::limits::record_bytes;
 
 use super::responses::{Responses, WaitProgress, names};
 use super::unused;
@@ -15,7 +16,6 @@ use crate::backoff::Backoff;
 use crate::error::{Error, ErrorKind, Result};
 use crate::kv::{Compare, Delete, Is, KeyValue, Keys, Txn};
 use crate::pages::too_large;
-use crate::recipes::config::formats::limits::record_bytes;
 use crate::recipes::config::namespace::{Config, HEAD, READERS};
 use crate::recipes::config::releases::ledger::{self, Head, ReleaseKind, Rollout, Verdict};
 use crate::recipes::config::releases::readers::{ReaderState, ReaderStatus};

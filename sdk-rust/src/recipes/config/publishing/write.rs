@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use folkmoot_formats::tree::{Changes, Items};
 
 use super::arguments::{KEEP_MAX, KEEP_MIN, size_bytes};
 use super::plan::Plan;
@@ -12,10 +13,7 @@ use super::removal::{Eviction, exceeds_quota};
 use crate::environment;
 use crate::error::{Error, Result};
 use crate::kv::{Compare, Delete, Is, KeyValue, Keys, Op, Put, Txn};
-use crate::recipes::config::formats::tree::{Changes, Items};
-use crate::recipes::config::namespace::{
-    Config, HEAD, RECIPIENTS, RECORDS, REPLACED_SCHEMA, SCHEMA, STAGED, VALUES, items_prefix,
-};
+use crate::recipes::config::namespace::{Config, HEAD, RECIPIENTS, RECORDS, REPLACED_SCHEMA, SCHEMA, STAGED, VALUES, items_prefix};
 use crate::recipes::config::releases::history::Snapshot;
 use crate::recipes::config::releases::ledger::{self, Head, Record, ReleaseKind, Rollout};
 use crate::recipes::config::releases::states::{Findings, Track};

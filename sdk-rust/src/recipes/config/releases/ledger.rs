@@ -10,10 +10,10 @@ use prost::Message;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
+use folkmoot_formats::tree::{Changes, Items};
 
 use crate::error::{Error, ErrorKind, Result};
 use crate::kv::KeyValue;
-use crate::recipes::config::formats::tree::{Changes, Items};
 use crate::recipes::config::rules::ReleaseState;
 use crate::recipes::hash::sha256_hex;
 

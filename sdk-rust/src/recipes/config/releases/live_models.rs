@@ -7,13 +7,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
+use folkmoot_formats::tree::Items;
 
 use super::ledger;
 use super::readers::ReaderStatus;
 use super::report::Report;
 use crate::error::{ErrorKind, Result};
 use crate::kv::{Get, KeyValue};
-use crate::recipes::config::formats::tree::Items;
 use crate::recipes::config::models::model::Model;
 use crate::recipes::config::namespace::{Config, READERS, is_plain, key_of};
 

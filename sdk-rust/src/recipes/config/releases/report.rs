@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use folkmoot_formats::limits::record_bytes;
 
 use super::ledger;
 use crate::environment;
 use crate::error::{Error, Result};
 use crate::kv::KeyValue;
-use crate::recipes::config::formats::limits::record_bytes;
 use crate::selection::{Selection, Verdict};
 
 /// Longest restart that a report can state.

@@ -3,14 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use serde_json::Value;
+use folkmoot_formats::item::Reading;
+use folkmoot_formats::tree::Items;
 
 use super::history::Snapshot;
 use super::ledger::Rollout;
 use super::live_models::Fleet;
 use super::readers::{ReaderState, ReaderStatus};
 use crate::error::Result;
-use crate::recipes::config::formats::item::Reading;
-use crate::recipes::config::formats::tree::Items;
 use crate::recipes::config::models::model::{Model, trees};
 use crate::recipes::config::namespace::Config;
 

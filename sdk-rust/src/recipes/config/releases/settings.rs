@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use serde::Serialize;
 use serde_json::{Value, json};
+use folkmoot_formats::slots::written_text;
+use folkmoot_formats::{edit, pointers};
 
 use super::history::Snapshot;
 use super::running::{self, Group, Layer, layers_of, tree_for};
 use crate::error::Result;
-use crate::recipes::config::formats::paths::Lookup;
-use crate::recipes::config::formats::slots::written_text;
-use crate::recipes::config::formats::{edit, pointers};
+use crate::recipes::config::paths::Lookup;
 use crate::recipes::config::models::model::{Model, may_be_secret};
 use crate::recipes::config::models::outline::{self, Declared, SETTINGS_MAX, SettingKind, name_of};
 use crate::recipes::config::namespace::Config;

@@ -16,10 +16,10 @@ use age::secrecy::ExposeSecret as _;
 use age::{DecryptError, Decryptor, Encryptor, pq, x25519};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use folkmoot_formats::slots::{LITERAL_PREFIX, Scalar};
 
 use crate::environments;
 use crate::error::{Error, Result};
-use crate::recipes::config::formats::slots::{LITERAL_PREFIX, Scalar};
 use crate::recipes::hash::sha256_hex;
 
 /// The start of both kinds of ciphertext.

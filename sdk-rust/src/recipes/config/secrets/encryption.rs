@@ -8,15 +8,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use folkmoot_formats::slots::{self, ItemText, Replacements, Scalar};
+use folkmoot_formats::tree::Items;
 
-use super::cipher::{
-    Binding, Ciphertext, Keyring, Recipients, UNBOUND, embeds_ciphertext, is_ciphertext, may_have_ciphertext,
-};
+use super::cipher::{Binding, Ciphertext, Keyring, Recipients, UNBOUND, embeds_ciphertext, is_ciphertext, may_have_ciphertext};
 use super::masking::{Leaf, MASK, Place, Secrets};
 use super::rewrite::rewrite;
 use crate::error::{Error, ErrorKind, Result};
-use crate::recipes::config::formats::slots::{self, ItemText, Replacements, Scalar};
-use crate::recipes::config::formats::tree::Items;
 
 /// Most encrypted values in a namespace. Each costs every reader a key exchange.
 pub(super) const SECRETS_MAX: usize = 500;
@@ -398,7 +396,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::recipes::config::formats::item::{Reading, parse};
+    use folkmoot_formats::item::{Reading, parse};
     use crate::recipes::config::secrets::cipher::generate_key;
 
     /// Long enough not to occur in a ciphertext by chance.

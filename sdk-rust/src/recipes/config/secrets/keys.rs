@@ -2,12 +2,13 @@
 
 use std::path::PathBuf;
 
+use folkmoot_formats::tree::Items;
+
 use super::cipher::{Binding, Keyring, Recipients};
 use super::encryption;
 use crate::client::Client;
 use crate::environment;
 use crate::error::{Error, Result};
-use crate::recipes::config::formats::tree::Items;
 
 /// The access of one process to encrypted secrets.
 #[derive(Clone, Default)]

@@ -6,17 +6,17 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use serde::Serialize;
 use serde_json::{Value, json};
+use folkmoot_formats::edit::Position;
+use folkmoot_formats::{pointers, slots, spring, yaml};
+use folkmoot_formats::item::{self, Reading};
+use folkmoot_formats::tree::Changes;
 
 use super::cipher::is_ciphertext;
 use super::encryption;
 use super::schema::{self, Walk};
 use super::spellings::Spellings;
 use crate::error::{Error, ErrorKind, Result};
-use crate::recipes::config::formats::edit::Position;
-use crate::recipes::config::formats::item::{self, Reading};
-use crate::recipes::config::formats::paths::Found;
-use crate::recipes::config::formats::tree::Changes;
-use crate::recipes::config::formats::{pointers, slots, spring, yaml};
+use crate::recipes::config::paths::Found;
 
 pub(crate) const MASK: &str = "***";
 /// Stands for a secret that differs from the one on the other side of a diff.

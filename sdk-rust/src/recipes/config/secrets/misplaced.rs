@@ -3,11 +3,11 @@
 use std::collections::{BTreeSet, HashSet};
 
 use serde_json::{Value, json};
+use folkmoot_formats::tree::Items;
 
 use super::masking::{Placed, Secrets};
 use super::schema::{self, Walk};
 use super::spellings::{KEY_BYTES_MAX, letters};
-use crate::recipes::config::formats::tree::Items;
 
 const FINDINGS_MAX: usize = 10;
 

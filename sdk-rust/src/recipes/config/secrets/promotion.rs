@@ -6,15 +6,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use folkmoot_formats::slots::{LITERAL_PREFIX, Scalar};
+use folkmoot_formats::tree::Items;
+use folkmoot_formats::{edit, pointers, spring};
 
 use super::cipher::{Binding, Keyring, is_ciphertext};
 use super::encryption::{SECRETS_MAX, ciphertexts, encrypted_leaves};
 use super::masking::{Leaf, Placed, Secrets};
 use super::rewrite::rewrite;
 use crate::error::{Error, ErrorKind, Result};
-use crate::recipes::config::formats::slots::{LITERAL_PREFIX, Scalar};
-use crate::recipes::config::formats::tree::Items;
-use crate::recipes::config::formats::{edit, pointers, spring};
 
 /// What a copy does with each encrypted secret, by its dotted path.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -3,11 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use folkmoot_formats::slots::{ItemText, NOT_REPLACEABLE, Replacements, Scalar, means_the_same, number_in};
 
 use super::masking::{Leaf, Placed};
-use crate::recipes::config::formats::slots::{
-    ItemText, NOT_REPLACEABLE, Replacements, Scalar, means_the_same, number_in,
-};
 
 /// Replaces the `leaves` of an item by the results of `convert`.
 ///

@@ -10,15 +10,15 @@ use jsonschema::error::{TypeKind, ValidationErrorKind as Kind};
 use jsonschema::{JsonType, PatternOptions, ValidationError, Validator};
 use percent_encoding::percent_decode_str;
 use serde_json::{Value, json};
+use folkmoot_formats::item::Reading;
+use folkmoot_formats::limits::expanded_bytes;
+use folkmoot_formats::scalars::{OCTAL_ADVICE, is_ambiguous_octal};
+use folkmoot_formats::{pointers, slots};
+use folkmoot_formats::tree::{self, Items, Parsed};
 
 use super::cipher::is_ciphertext;
 use super::string_formats;
 use crate::error::{Error, ErrorKind, Result};
-use crate::recipes::config::formats::item::Reading;
-use crate::recipes::config::formats::limits::expanded_bytes;
-use crate::recipes::config::formats::scalars::{OCTAL_ADVICE, is_ambiguous_octal};
-use crate::recipes::config::formats::tree::{self, Items, Parsed};
-use crate::recipes::config::formats::{pointers, slots};
 
 const SCHEMA_BYTES_MAX: usize = 256 << 10;
 /// Most pairs of a subschema and a value in one [`Walk`].
@@ -179,7 +179,7 @@ fn check_now(schema: &[u8], states: &[Items]) -> Result<()> {
     for items in states {
         let parsed = Parsed::new(items, Reading::Default)?;
         let alternative = Parsed::new(items, Reading::Alternative)?;
-        parsed.check_profiles(|named| {
+        let check = |named: &BTreeSet<String>| {
             let faults =
                 checker
                     .faults(parsed.tree(named, None)?, &alternative.tree(named, None)?, |_, _| Vec::new())?;
@@ -193,7 +193,10 @@ fn check_now(schema: &[u8], states: &[Items]) -> Result<()> {
             }
             let text = format!("configuration violates the schema: {}", texts.join("; "));
             Err(Error::new(ErrorKind::InvalidConfig, text))
-        })?;
+        };
+        for (named, field) in parsed.profile_choices()? {
+            check(&named).map_err(|error| Error::new(error.kind(), error.message().to_owned() + &field))?;
+        }
     }
     Ok(())
 }

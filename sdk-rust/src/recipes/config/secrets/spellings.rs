@@ -6,10 +6,10 @@
 use std::collections::HashMap;
 
 use serde_json::Value;
+use folkmoot_formats::{pointers, spring};
 
 use super::schema::{self, Walk};
 use crate::error::Result;
-use crate::recipes::config::formats::{pointers, spring};
 
 /// A longer key is secret only in the spelling of the schema.
 pub(super) const KEY_BYTES_MAX: usize = 256;

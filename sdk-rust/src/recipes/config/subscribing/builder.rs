@@ -7,6 +7,8 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use serde::de::DeserializeOwned;
+use folkmoot_formats::item::Reading;
+use folkmoot_formats::tree::Selection;
 
 use super::decide::batches::RollingRestart;
 use super::decide::model::{OwnModel, Refusal, Validate};
@@ -16,8 +18,6 @@ use super::deliver::reader::{ConfigWatch, Shared};
 use super::read::cache::Cache;
 use crate::client::Client;
 use crate::error::{Error, Result};
-use crate::recipes::config::formats::item::Reading;
-use crate::recipes::config::formats::tree::Selection;
 use crate::recipes::config::namespace::{Config, check_namespace, is_plain};
 use crate::recipes::config::releases::report::Identity;
 use crate::recipes::config::secrets::keys::KeyOptions;

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tokio::time::timeout;
+use folkmoot_formats::tree::Items;
 
 use super::task::{ConfigTask, Earlier};
 use crate::backoff::Backoff;
 use crate::error::Result;
-use crate::recipes::config::formats::tree::Items;
 use crate::recipes::config::releases::readers::counting_report;
 use crate::recipes::config::releases::report::{Phase, Report};
 use crate::recipes::config::releases::states::Track;

@@ -7,11 +7,11 @@ use std::time::Duration;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::task::JoinHandle;
+use folkmoot_formats::scalars::{OCTAL_ADVICE, is_ambiguous_octal};
+use folkmoot_formats::tree;
 
 use super::loaded::Loaded;
 use crate::error::{Error, ErrorKind, Result};
-use crate::recipes::config::formats::scalars::{OCTAL_ADVICE, is_ambiguous_octal};
-use crate::recipes::config::formats::tree;
 use crate::recipes::config::releases::report::{UNUSED_NAMES_MAX, Unused};
 
 const VALIDATE_MAX: Duration = Duration::from_secs(5);

@@ -4,10 +4,10 @@
 //! the application's text stays in its process.
 
 use serde_json::Value;
+use folkmoot_formats::scalars::OCTAL_ADVICE;
 
 use super::model::{FAULTS_MAX, PATH_MARK};
 use crate::error::{Error, ErrorKind};
-use crate::recipes::config::formats::scalars::OCTAL_ADVICE;
 use crate::redaction;
 
 const WITHHELD: &str = "the details may contain a secret, see the application's log";

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use serde::de::DeserializeOwned;
+use folkmoot_formats::tree::{self, Items};
 
 use super::batches::RollingRestart;
 use super::loaded::Loaded;
@@ -13,7 +14,6 @@ use super::model::{self, OwnModel, Validate};
 use super::reason::{self, Reason};
 use crate::client::Client;
 use crate::error::{Error, ErrorKind, Result};
-use crate::recipes::config::formats::tree::{self, Items};
 use crate::recipes::config::releases::report::Identity;
 use crate::recipes::config::secrets::keys::KeyOptions;
 use crate::recipes::config::subscribing::events::Source;
@@ -133,11 +133,11 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigTask<T> {
         source: Source,
         old: Option<&Loaded<T>>,
     ) -> Result<Loaded<T>, Reason> {
+        let fields = |namespace: &str| {
+            format!(" namespace={namespace:?}{} revision={revision}", self.client.environment_field())
+        };
         let locate = |error: Error, namespace: &str| {
-            let environment = self.client.environment_field();
-            let text =
-                format!("{} namespace={namespace:?}{environment} revision={revision}", error.message());
-            Error::new(error.kind(), text)
+            Error::new(error.kind(), error.message().to_owned() + &fields(namespace))
         };
         self.warn_of_empty_namespaces(&layers, old);
 
@@ -152,7 +152,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigTask<T> {
 
         let ordered: Vec<_> =
             self.namespaces.iter().filter_map(|name| decrypted.get_key_value(name)).collect();
-        let (mut tree, alternative) = self.selection.trees(&ordered, locate).map_err(Reason::own)?;
+        let (mut tree, alternative) = self.selection.trees(&ordered, fields).map_err(|error| Reason::own(error.into()))?;
 
         reason::remember_secrets(&tree);
         let value = model::accept(&mut tree, &alternative, old, self.validate.as_ref()).await;

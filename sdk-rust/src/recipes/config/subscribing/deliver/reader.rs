@@ -6,10 +6,10 @@ use arc_swap::{ArcSwap, Guard};
 use futures_util::Stream;
 use serde_json::Value;
 use tokio::sync::oneshot;
+use folkmoot_formats::tree;
 
 use super::follower::{Follower, Request, State};
 use crate::error::{Error, Result};
-use crate::recipes::config::formats::tree;
 use crate::recipes::config::subscribing::decide::loaded::Loaded;
 use crate::recipes::config::subscribing::events::{ConfigChange, ConfigEvent};
 use crate::recipes::wait_queue::WITHDRAWAL_MAX;

@@ -8,10 +8,10 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use folkmoot_formats::limits::TREE_BYTES_MAX;
+use folkmoot_formats::tree::Items;
 
 use crate::recipes::cache_files::{self, NAME_HASH_CHARS};
-use crate::recipes::config::formats::limits::TREE_BYTES_MAX;
-use crate::recipes::config::formats::tree::Items;
 use crate::recipes::config::namespace::is_plain;
 use crate::recipes::hash::sha256_hex;
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use futures_util::future::select_all;
 use tokio::time::{Instant, sleep, timeout};
+use folkmoot_formats::tree::Items;
 
 use super::debounce::{Cause, Debounce};
 use super::layer::{self, Layer};
@@ -17,7 +18,6 @@ use crate::kv::Get;
 use crate::missing::{Position, Sightings};
 use crate::outage::RetryLog;
 use crate::pages::is_too_large;
-use crate::recipes::config::formats::tree::Items;
 use crate::recipes::config::namespace::items_prefix;
 use crate::recipes::config::releases::ledger;
 use crate::recipes::config::releases::report::Identity;

@@ -6,10 +6,10 @@ use std::rc::Rc;
 use serde_json::{Map, Value};
 use serde_saphyr::granit_parser::{Event, Options, Parser, ScalarStyle, StrInput, Tag};
 
-use super::item::{Content, Reading};
-use super::limits::{TREE_BYTES_MAX, YAML_NODES_MAX, check_document_count};
-use super::slots::{self, Slot};
-use super::{pointers, profiles, scalars};
+use crate::item::{Content, Reading};
+use crate::limits::{TREE_BYTES_MAX, YAML_NODES_MAX, check_document_count};
+use crate::slots::{self, Slot};
+use crate::{pointers, profiles, scalars};
 
 /// Most levels of a document, with its aliases expanded.
 const LEVELS_MAX: usize = 64;
@@ -93,7 +93,7 @@ enum Role {
 }
 
 /// Returns the single values of a valid text, without its keys.
-pub(crate) fn slots(text: &str) -> Option<Vec<Slot>> {
+pub fn slots(text: &str) -> Option<Vec<Slot>> {
     let mut parser = parser(text);
     let mut slots = Vec::new();
     let mut role = Role::Element;
@@ -188,7 +188,7 @@ pub(crate) fn parse(text: &str, reading: Reading) -> Result<Vec<Content>, String
 ///
 /// This includes texts that no reader receives as a value: an overridden value of a merge, and the unquoted
 /// `&text` and `{text}`, which YAML takes for an anchor and a key. These two are passed as their punctuation.
-pub(crate) fn find_written(
+pub fn find_written(
     text: &str,
     root: &str,
     mut is_wanted: impl FnMut(&str, &str) -> bool,

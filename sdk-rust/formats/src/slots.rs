@@ -7,27 +7,30 @@ use bytes::Bytes;
 use serde_json::Value;
 use toml::de::{DeTable, DeValue};
 
-use super::item::{self, Reading};
-use super::{properties, yaml};
+use crate::item::{self, Reading};
+use crate::{properties, yaml};
 
-pub(crate) const NOT_REPLACEABLE: &str =
+/// The error for a value that can't be replaced in place.
+pub const NOT_REPLACEABLE: &str =
     "secret cannot be replaced within its document, write it as a quoted text or as an item of its own";
 
 /// Begins the ciphertext of a [literal](Scalar::is_literal), which loses its quotes when it is decrypted.
-pub(crate) const LITERAL_PREFIX: &str = "folkmoot-age-literal:";
+pub const LITERAL_PREFIX: &str = "folkmoot-age-literal:";
 
 /// Characters that some parsers drop, refuse or take for a line break.
-pub(crate) const INVISIBLE: &str = "\u{2028}\u{2029}\u{feff}\u{fffe}\u{ffff}";
+pub const INVISIBLE: &str = "\u{2028}\u{2029}\u{feff}\u{fffe}\u{ffff}";
 
 /// A single value, without its quotes and escapes.
 #[derive(Clone, PartialEq, Eq)]
-pub(crate) struct Scalar {
+pub struct Scalar {
+    /// Its characters.
     pub text: String,
     /// Whether quotes would change its meaning, as for a number in YAML.
     pub is_literal: bool,
 }
 
 impl Scalar {
+    /// Creates a value that may be quoted.
     pub fn text(text: impl Into<String>) -> Self {
         Self { text: text.into(), is_literal: false }
     }
@@ -41,10 +44,12 @@ impl Scalar {
 }
 
 /// A value and its bytes in the item, with its quotes.
-pub(crate) struct Slot {
+pub struct Slot {
     /// The start of its key, or of the value itself in a list.
     pub entry_start: usize,
+    /// The bytes of the value.
     pub span: Range<usize>,
+    /// What those bytes mean.
     pub value: Scalar,
 }
 
@@ -87,14 +92,16 @@ fn escape(text: &str, special: &str) -> String {
 }
 
 /// New values, by the index of their slot.
-pub(crate) type Replacements = BTreeMap<usize, Scalar>;
+pub type Replacements = BTreeMap<usize, Scalar>;
 
 /// The text of a valid item, with its values in the order of the text.
-pub(crate) struct ItemText<'a> {
+pub struct ItemText<'a> {
+    /// The item's path, whose suffix selects the format.
     pub path: &'a str,
     /// The item without its byte order mark.
     pub text: &'a str,
     quoting: Quoting,
+    /// Its values.
     pub slots: Vec<Slot>,
 }
 
@@ -165,12 +172,12 @@ impl<'a> ItemText<'a> {
 }
 
 /// Returns the index of the slot that holds a value of a [numbered](ItemText::numbered) item.
-pub(crate) fn number_in(value: &Value) -> Option<usize> {
+pub fn number_in(value: &Value) -> Option<usize> {
     value.as_str()?.strip_prefix("slot")?.parse().ok()
 }
 
 /// Returns whether two texts of an item have the same documents in every reading.
-pub(crate) fn means_the_same(path: &str, one: &[u8], other: &[u8]) -> bool {
+pub fn means_the_same(path: &str, one: &[u8], other: &[u8]) -> bool {
     let documents = |bytes, reading| {
         let item = item::parse(path, bytes, reading).ok()?;
         Some(Vec::from_iter(item.documents.into_iter().map(|document| document.value)))
@@ -180,7 +187,7 @@ pub(crate) fn means_the_same(path: &str, one: &[u8], other: &[u8]) -> bool {
 }
 
 /// Returns the text of a single value of [`Reading::Written`].
-pub(crate) fn written_text(value: &Value) -> String {
+pub fn written_text(value: &Value) -> String {
     value.as_str().map_or_else(|| value.to_string(), str::to_owned)
 }
 

@@ -6,11 +6,13 @@ use crate::error::{Error, ErrorKind, Result};
 
 /// Size of the changed items of a release, and so of one document. Its request holds them twice, and a store accepts
 /// 1.5 MiB by default.
-pub(crate) const CHANGE_BYTES_MAX: usize = 700 << 10;
+pub const CHANGE_BYTES_MAX: usize = 700 << 10;
 /// Size of the parsed items of a namespace. A reader holds several copies during a change.
-pub(crate) const TREE_BYTES_MAX: usize = 16 << 20;
+pub const TREE_BYTES_MAX: usize = 16 << 20;
 /// Number of keys and values in a YAML document, with its aliases expanded.
-pub(crate) const YAML_NODES_MAX: usize = 100_000;
+pub const YAML_NODES_MAX: usize = 100_000;
+/// An error shows only the start of a longer path.
+const SHOWN_PATH_BYTES_MAX: usize = 200;
 /// Number of characters in a document that can open an object or a list.
 const OPENERS_MAX: usize = 50_000;
 /// An item counts once for this many documents, because merging one visits the values of all earlier ones.
@@ -26,7 +28,7 @@ const CONTAINER_BYTES: usize = 512;
 /// Bounds the memory of a parser before it runs: a single one of the `openers` can allocate a kilobyte.
 ///
 /// They also count within texts, because a second lexer could disagree with the parser about where a text ends.
-pub(crate) fn check_document(text: &str, openers: &str) -> Result<(), String> {
+pub fn check_document(text: &str, openers: &str) -> Result<(), String> {
     if text.len() > CHANGE_BYTES_MAX {
         return Err(format!("document is too large, split it bytes={} limit={CHANGE_BYTES_MAX}", text.len()));
     }
@@ -41,7 +43,7 @@ pub(crate) fn check_document(text: &str, openers: &str) -> Result<(), String> {
 }
 
 /// Fails if an item has too many documents.
-pub(crate) fn check_document_count(count: usize) -> Result<(), String> {
+pub fn check_document_count(count: usize) -> Result<(), String> {
     if count > DOCUMENTS_MAX {
         return Err(format!("item has more than {DOCUMENTS_MAX} documents, split it"));
     }
@@ -49,13 +51,13 @@ pub(crate) fn check_document_count(count: usize) -> Result<(), String> {
 }
 
 /// Returns about the memory of a JSON text after parsing it into lists and maps of texts.
-pub(crate) fn record_bytes(json: &[u8]) -> usize {
+pub fn record_bytes(json: &[u8]) -> usize {
     CONTAINER_BYTES + json.len() + VALUE_BYTES * json.split(|byte| *byte == b',').count()
 }
 
 /// The size of parsed items.
 #[derive(Debug, Default)]
-pub(crate) struct TreeSize {
+pub struct TreeSize {
     bytes: usize,
 }
 
@@ -90,7 +92,7 @@ impl TreeSize {
 
         if self.bytes > TREE_BYTES_MAX {
             let text = "configuration is too large when parsed, remove items or use several namespaces";
-            let path = crate::pages::short(path.as_bytes());
+            let path = String::from_utf8_lossy(&path.as_bytes()[..path.len().min(SHOWN_PATH_BYTES_MAX)]);
             return Err(Error::new(
                 ErrorKind::InvalidConfig,
                 format!("{text} limit={TREE_BYTES_MAX} path={path:?}"),
@@ -103,7 +105,7 @@ impl TreeSize {
 /// Returns the size in bytes that is counted for a value and all values within it.
 ///
 /// Each value counts with its whole path, because changes, faults and environment variables spell that out.
-pub(crate) fn expanded_bytes(value: &Value, path_bytes: usize) -> usize {
+pub fn expanded_bytes(value: &Value, path_bytes: usize) -> usize {
     let content = match value {
         Value::String(text) => text.len(),
         Value::Array(list) => {
@@ -122,8 +124,8 @@ pub(crate) fn expanded_bytes(value: &Value, path_bytes: usize) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::recipes::config::formats::item::{Reading, parse};
-    use crate::recipes::config::formats::tree::{Items, build, check};
+    use crate::item::{Reading, parse};
+    use crate::tree::{Items, build, check};
 
     /// Returns namespaces that grow with `scale`, each in another way.
     fn shapes(scale: usize) -> Vec<Items> {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Map, Value};
 
-use super::spring::{self, Segment};
+use crate::spring::{self, Segment};
 
 /// The profile that is active if no other is.
 const DEFAULT: &str = "default";
@@ -19,10 +19,10 @@ const CHOICES_MAX: usize = 128;
 const GROUP_PREFIX_SEGMENTS: usize = 3;
 
 /// Names of profiles.
-pub(crate) type Profiles = BTreeSet<String>;
+pub type Profiles = BTreeSet<String>;
 
 /// Returns whether an expression can refer to a profile with this name.
-pub(crate) fn is_name(name: &str) -> bool {
+pub fn is_name(name: &str) -> bool {
     !name.is_empty() && name.trim() == name && !name.contains(OPERATORS) && !name.contains(',')
 }
 
@@ -32,12 +32,12 @@ fn has_placeholder(text: &str) -> bool {
 }
 
 /// Returns whether a key at the root of a document may hold [`Settings`].
-pub(crate) fn may_be_setting(key: &str) -> bool {
+pub fn may_be_setting(key: &str) -> bool {
     spring::segments(key).next().is_some_and(|first| first.text.eq_ignore_ascii_case("spring"))
 }
 
 /// Returns whether a property is the condition of its document.
-pub(crate) fn is_condition(name: &str) -> bool {
+pub fn is_condition(name: &str) -> bool {
     may_be_setting(name) && spring::uniform(name).starts_with("spring/config/activate/onprofile/")
 }
 
@@ -126,7 +126,7 @@ impl Expression {
 
 /// The properties of one document that concern profiles.
 #[derive(Default)]
-pub(crate) struct Settings {
+pub struct Settings {
     /// The document applies if one of these matches, or if there are none.
     conditions: Vec<Expression>,
     /// Those conditions as they are written, sorted and with commas.
@@ -241,7 +241,7 @@ fn parse_condition(text: &str) -> Result<Expression, String> {
 
 /// Returns a reader's active profiles: the `named` ones or else the documents' `active`, plus every `include`. If that
 /// gives none, `default` applies. A group also activates its members. Later documents take precedence.
-pub(crate) fn activate(named: &Profiles, documents: &[&Settings]) -> Result<Profiles, String> {
+pub fn activate(named: &Profiles, documents: &[&Settings]) -> Result<Profiles, String> {
     // Without a conditional document, profiles select nothing. So even a placeholder in their names is no error.
     if !documents.iter().any(|document| document.is_conditional()) {
         return Ok(Profiles::new());
@@ -276,7 +276,7 @@ pub(crate) fn activate(named: &Profiles, documents: &[&Settings]) -> Result<Prof
 
 /// Returns the sets of profiles that a publisher checks: none, each profile and group alone, and one for each condition
 /// that those do not meet.
-pub(crate) fn choices(documents: &[&Settings]) -> Result<BTreeSet<Profiles>, String> {
+pub fn choices(documents: &[&Settings]) -> Result<BTreeSet<Profiles>, String> {
     let conditions = || documents.iter().flat_map(|document| &document.conditions);
     if conditions().next().is_none() {
         return Ok([Profiles::new()].into());

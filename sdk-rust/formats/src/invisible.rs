@@ -2,8 +2,8 @@
 //!
 //! Only publishers check this, so that readers still open whatever is stored.
 
-use super::item::{self, Reading};
-use super::slots::ItemText;
+use crate::item::{self, Reading};
+use crate::slots::ItemText;
 use crate::error::{Error, ErrorKind, Result};
 
 /// Within ASCII, quotes or escapes show what the author means.
@@ -32,7 +32,7 @@ fn describe(text: &str, at: usize, place: &str) -> String {
 }
 
 /// Fails if a key, or a value without quotes, begins or ends with an invisible character.
-pub(crate) fn check(path: &str, bytes: &[u8]) -> Result<()> {
+pub fn check(path: &str, bytes: &[u8]) -> Result<()> {
     let suffix = item::suffix(path);
     let Ok(whole) = str::from_utf8(bytes) else { return Ok(()) };
     if suffix == "env" && whole.split("\r\n").any(|line| line.contains('\r')) {

@@ -2,7 +2,7 @@
 
 use serde_json::{Number, Value};
 
-use super::item::Reading;
+use crate::item::Reading;
 
 /// Converting such an integer to a float would silently lose precision.
 pub(crate) const TOO_LARGE: &str = "integer exceeds 64 bits; to store it as a string, put it in quotes";
@@ -22,7 +22,7 @@ fn is_octal(text: &str) -> bool {
 }
 
 /// Reads a value without a format. By default it is a text, unless a boolean or a number prints the same.
-pub(crate) fn plain(text: &str, reading: Reading) -> Value {
+pub fn plain(text: &str, reading: Reading) -> Value {
     let typed = match text.trim() {
         "true" => Some(true.into()),
         "false" => Some(false.into()),
@@ -47,7 +47,7 @@ fn prints_as(value: &Value, text: &str) -> bool {
 }
 
 /// Returns a number or a boolean if it prints as it was written, and otherwise the written text.
-pub(crate) fn as_written(value: Value, written: &str) -> Value {
+pub fn as_written(value: Value, written: &str) -> Value {
     // Printers differ in when and how they write an exponent.
     let has_exponent = value.is_number() && written.contains('e');
     if prints_as(&value, written) && !has_exponent { value } else { written.into() }
@@ -63,12 +63,12 @@ fn has_only_digits(text: &str, radix: u32) -> bool {
 }
 
 /// Returns whether a number is written as a decimal integer.
-pub(crate) fn is_integer(text: &str) -> bool {
+pub fn is_integer(text: &str) -> bool {
     has_only_digits(split_sign(text).1, 10)
 }
 
 /// Returns the value of digits with an optional sign. Fails if it needs more than 64 bits.
-pub(crate) fn integer(text: &str, radix: u32) -> Result<Value, &'static str> {
+pub fn integer(text: &str, radix: u32) -> Result<Value, &'static str> {
     let signed = i64::from_str_radix(text, radix).map(Value::from);
     signed.or_else(|_| u64::from_str_radix(text, radix).map(Value::from)).map_err(|_| TOO_LARGE)
 }
@@ -81,7 +81,7 @@ pub(crate) fn float(text: &str) -> Result<Value, &'static str> {
 ///
 /// A number or a boolean can also mean its text. The default reading takes the typed value, and the alternative one the
 /// text. For an integer with a leading zero, it is the other way round.
-pub(crate) fn yaml(text: &str, reading: Reading) -> Result<Value, &'static str> {
+pub fn yaml(text: &str, reading: Reading) -> Result<Value, &'static str> {
     let typed = yaml_1_2(text)?;
     if reading == Reading::Spring {
         return Ok(yaml_1_1(text).unwrap_or_else(|| text.to_owned()).into());
@@ -101,7 +101,7 @@ pub(crate) fn yaml(text: &str, reading: Reading) -> Result<Value, &'static str> 
 }
 
 /// Returns the value in the core schema of YAML 1.2. Like most parsers, it also accepts `1_000` and `0b1`.
-pub(crate) fn yaml_1_2(text: &str) -> Result<Value, &'static str> {
+pub fn yaml_1_2(text: &str) -> Result<Value, &'static str> {
     match text {
         "" | "~" | "null" | "Null" | "NULL" => return Ok(Value::Null),
         "true" | "True" | "TRUE" => return Ok(true.into()),
@@ -142,7 +142,7 @@ fn split_radix(unsigned: &str) -> (u32, &str) {
 }
 
 /// Returns the property that Spring makes of a null, a boolean or a number of YAML 1.1; `None` for a text.
-pub(crate) fn yaml_1_1(text: &str) -> Option<String> {
+pub fn yaml_1_1(text: &str) -> Option<String> {
     match text {
         "" | "~" | "null" | "Null" | "NULL" => return Some(String::new()),
         "true" | "True" | "TRUE" | "yes" | "Yes" | "YES" | "on" | "On" | "ON" => return Some("true".into()),

@@ -4,11 +4,11 @@ use std::collections::HashMap;
 
 use serde_json::{Map, Value};
 
-use super::item::{Content, DEPTH_MAX, Reading};
-use super::limits::check_document_count;
-use super::scalars::plain;
-use super::slots::{Scalar, Slot, written_text};
-use super::{profiles, spring};
+use crate::item::{Content, DEPTH_MAX, Reading};
+use crate::limits::check_document_count;
+use crate::scalars::plain;
+use crate::slots::{Scalar, Slot, written_text};
+use crate::{profiles, spring};
 
 const BLANKS: [char; 3] = [' ', '\t', '\x0c'];
 /// Number of hexadecimal digits after `\u`.

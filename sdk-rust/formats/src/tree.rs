@@ -1,26 +1,26 @@
 //! Builds one tree of values from the items of a namespace. Performs no I/O.
 //!
-//! [`Config::typed`](crate::recipes::config::Config::typed) describes the places and formats of items.
+//! The client's `Config::typed` describes the places and formats of items.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use serde_json::{Map, Value};
 
-use super::item::{Item, Reading, parse};
-use super::limits::TreeSize;
-use super::profiles::{self, Profiles, Settings};
-use super::{scalars, spring};
+use crate::item::{Item, Reading, parse};
+use crate::limits::TreeSize;
+use crate::profiles::{self, Profiles, Settings};
+use crate::{scalars, spring};
 use crate::error::{Error, ErrorKind, Result};
 
 /// New values by path; `None` removes an item.
-pub(crate) type Changes = BTreeMap<String, Option<Bytes>>;
+pub type Changes = BTreeMap<String, Option<Bytes>>;
 
 /// Items by path.
-pub(crate) type Items = BTreeMap<String, Bytes>;
+pub type Items = BTreeMap<String, Bytes>;
 
 /// Merges `over` into `base`. Objects are merged key by key, and any other value is replaced.
-pub(crate) fn overlay(base: &mut Value, over: Value) {
+pub fn overlay(base: &mut Value, over: Value) {
     match (base, over) {
         (Value::Object(base), Value::Object(over)) => {
             for (key, value) in over {
@@ -51,7 +51,7 @@ fn overrides(base: &Value, over: &Value) -> bool {
 
 /// Copies the single value at `path` from `other`, which has the same shape. Returns whether that changed `tree`.
 /// A text such as `0400` stays, because its number would be a guess.
-pub(crate) fn copy_value(tree: &mut Value, other: &Value, path: &str) -> bool {
+pub fn copy_value(tree: &mut Value, other: &Value, path: &str) -> bool {
     let pointer = pointer_of(path);
     match (tree.pointer_mut(&pointer), other.pointer(&pointer)) {
         (Some(Value::String(text)), _) if scalars::is_ambiguous_octal(text) => false,
@@ -65,7 +65,7 @@ pub(crate) fn copy_value(tree: &mut Value, other: &Value, path: &str) -> bool {
 }
 
 /// Converts a path such as `limits/rps` to a JSON pointer.
-pub(crate) fn pointer_of(path: &str) -> String {
+pub fn pointer_of(path: &str) -> String {
     format!("/{}", path.replace('~', "~0"))
 }
 
@@ -101,10 +101,10 @@ fn place(root: &mut Value, place: &str, value: Value) -> bool {
 
 /// A conflict between two items.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct ItemConflict {
-    pub path: String,
+struct ItemConflict {
+    path: String,
     /// Path of the other item, or `None` if the item at `path` is invalid by itself.
-    pub other: Option<String>,
+    other: Option<String>,
 }
 
 impl ItemConflict {
@@ -180,12 +180,13 @@ fn invalid(why: String) -> Error {
 
 /// The parsed items of one namespace.
 #[derive(Default)]
-pub(crate) struct Parsed<'a> {
+pub struct Parsed<'a> {
     items: Vec<(&'a str, Item)>,
     size: TreeSize,
 }
 
 impl<'a> Parsed<'a> {
+    /// Parses all items.
     pub fn new(items: &'a Items, reading: Reading) -> Result<Self> {
         let mut parsed = Self::default();
         for (path, bytes) in items {
@@ -200,24 +201,19 @@ impl<'a> Parsed<'a> {
         Ok(())
     }
 
-    /// Calls `check` with enough sets of profiles that each document applies. Its error gets the profiles.
-    pub fn check_profiles(&self, mut check: impl FnMut(&Profiles) -> Result<()>) -> Result<()> {
+    /// Returns enough sets of profiles that each document applies. Each comes with the field that names it in an error,
+    /// which is empty if the documents use no profiles.
+    pub fn profile_choices(&self) -> Result<Vec<(Profiles, String)>> {
         let settings: Vec<_> = self.items.iter().flat_map(|(_, item)| item.settings()).collect();
         let choices = profiles::choices(&settings).map_err(invalid)?;
         self.size.check_choices(choices.len()).map_err(invalid)?;
 
-        // An error names the profiles only if the documents use any.
         let has_profiles = choices.iter().any(|named| !named.is_empty());
-        for named in &choices {
-            match check(named) {
-                Err(error) if has_profiles => {
-                    let text = format!("{} profiles={:?}", error.message(), Vec::from_iter(named));
-                    return Err(Error::new(error.kind(), text));
-                }
-                result => result?,
-            }
-        }
-        Ok(())
+        let with_field = |named: Profiles| {
+            let field = has_profiles.then(|| format!(" profiles={:?}", Vec::from_iter(&named)));
+            (named, field.unwrap_or_default())
+        };
+        Ok(choices.into_iter().map(with_field).collect())
     }
 
     fn root_settings(&self) -> impl Iterator<Item = &Settings> {
@@ -274,30 +270,33 @@ impl<'a> Parsed<'a> {
 
 /// The [`Reading`] and the profiles of one reader.
 #[derive(Clone, Debug)]
-pub(crate) struct Selection {
+pub struct Selection {
     reading: Reading,
+    /// The profiles that the reader names.
     pub profiles: Profiles,
 }
 
 impl Selection {
+    /// Checks the names of the profiles.
     pub fn new(reading: Reading, profiles: Vec<String>) -> Result<Self> {
         if let Some(name) = profiles.iter().find(|name| !profiles::is_name(name)) {
             let text = "profile must be one name, without commas, operators or spaces around it";
-            return Err(Error::invalid(format!("{text} profile={name:?}")));
+            return Err(Error::new(ErrorKind::InvalidArgument, format!("{text} profile={name:?}")));
         }
         Ok(Self { reading, profiles: BTreeSet::from_iter(profiles) })
     }
 
     /// Returns the tree of namespaces, of which later ones take precedence, and the tree with the values to try if the
-    /// model rejects one. `locate` adds the namespace to an error.
+    /// model rejects one. `fields` returns the text that names a namespace at the end of an error.
     pub fn trees(
         &self,
         layers: &[(&String, &Items)],
-        locate: impl Fn(Error, &str) -> Error,
+        fields: impl Fn(&str) -> String,
     ) -> Result<(Value, Value)> {
+        let locate = |error: Error, namespace: &str| error.with_fields(&fields(namespace));
         if self.reading == Reading::Marked {
             let mut tree = self.tree(Reading::Written, layers, &locate)?;
-            super::marks::mark(&mut tree, &self.tree(Reading::Default, layers, &locate)?);
+            crate::marks::mark(&mut tree, &self.tree(Reading::Default, layers, &locate)?);
             return Ok((tree, Value::Null));
         }
 
@@ -345,14 +344,13 @@ impl Selection {
 }
 
 /// Builds the tree of one namespace, for a reader that names no profile.
-#[cfg(test)]
-pub(crate) fn build(items: &Items, reading: Reading) -> Result<Value> {
+pub fn build(items: &Items, reading: Reading) -> Result<Value> {
     Parsed::new(items, reading)?.tree(&Profiles::new(), None)
 }
 
 /// Fails if one of the `changed` items conflicts with another item, or if the namespace is too large. Other problems of
 /// unchanged items are ignored, because this change did not cause them.
-pub(crate) fn check(items: &Items, changed: &[&str]) -> Result<()> {
+pub fn check(items: &Items, changed: &[&str]) -> Result<()> {
     // Removals must be able to shrink a namespace that is too large.
     if !changed.iter().any(|path| items.contains_key(*path)) {
         return Ok(());
@@ -369,11 +367,14 @@ pub(crate) fn check(items: &Items, changed: &[&str]) -> Result<()> {
             size.add(path, bytes, documents.iter().map(|document| &document.value))?;
         }
     }
-    parsed.check_profiles(|named| parsed.tree(named, Some(changed)).map(drop))
+    for (named, field) in parsed.profile_choices()? {
+        parsed.tree(&named, Some(changed)).map_err(|error| error.with_fields(&field))?;
+    }
+    Ok(())
 }
 
 /// Returns whether two trees are equal and have their keys in the same order, which a rendered file shows.
-pub(crate) fn is_same(old: &Value, new: &Value) -> bool {
+pub fn is_same(old: &Value, new: &Value) -> bool {
     match (old, new) {
         (Value::Object(old), Value::Object(new)) => {
             old.keys().eq(new.keys()) && old.values().zip(new.values()).all(|(old, new)| is_same(old, new))
@@ -386,7 +387,7 @@ pub(crate) fn is_same(old: &Value, new: &Value) -> bool {
 }
 
 /// Returns the paths at which two trees differ.
-pub(crate) fn changed(old: &Value, new: &Value) -> Vec<String> {
+pub fn changed(old: &Value, new: &Value) -> Vec<String> {
     let mut paths = Vec::new();
     differ(old, new, String::new(), &mut paths);
     paths.sort();

@@ -8,14 +8,14 @@ use serde_json::{Map, Number, Value};
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
-use super::limits::{TreeSize, check_document};
-use super::profiles::{self, Profiles, Settings};
-use super::scalars::{self, NOT_FINITE, TOO_LARGE};
-use super::{marks, properties, spring, yaml};
+use crate::limits::{TreeSize, check_document};
+use crate::profiles::{self, Profiles, Settings};
+use crate::scalars::{self, NOT_FINITE, TOO_LARGE};
+use crate::{marks, properties, spring, yaml};
 use crate::error::{Error, ErrorKind, Result};
 
 /// Most names in the path of an item or in the key of a property. The tree is traversed by recursion.
-pub(crate) const DEPTH_MAX: usize = 32;
+pub const DEPTH_MAX: usize = 32;
 
 /// An unquoted value such as `123` or `0.50` can mean a number or a text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,7 +26,7 @@ pub enum Reading {
     Alternative,
     /// For variables and files: a number or a boolean that would print differently is the written text.
     Written,
-    /// Like `Written`, but each string is [`Marked`](crate::recipes::config::Marked). Only for whole trees.
+    /// Like `Written`, but each string is [`Marked`](crate::marks::Marked). Only for whole trees.
     Marked,
     /// Flat properties, with the names and the texts that Spring Boot reads.
     Spring,
@@ -40,13 +40,14 @@ pub(crate) struct Content {
 }
 
 /// One document of an item.
-pub(crate) struct Document {
+pub struct Document {
+    /// Its content.
     pub value: Value,
-    pub settings: Settings,
+    pub(crate) settings: Settings,
 }
 
 /// A parsed item.
-pub(crate) struct Item {
+pub struct Item {
     /// Its path without the suffix.
     pub place: String,
     /// If there are several, each is an object.
@@ -60,7 +61,7 @@ impl Item {
         names(&self.place)
     }
 
-    pub fn settings(&self) -> impl Iterator<Item = &Settings> {
+    pub(crate) fn settings(&self) -> impl Iterator<Item = &Settings> {
         self.documents.iter().map(|document| &document.settings)
     }
 
@@ -236,7 +237,7 @@ fn toml_table(table: &DeTable<'_>, text: &str, reading: Reading) -> Result<Value
 }
 
 /// Returns a parsed string with the line breaks of Unix. The library keeps those of the file, and escapes must stay.
-pub(crate) fn toml_string(parsed: &str, written: &str) -> String {
+pub fn toml_string(parsed: &str, written: &str) -> String {
     if written.contains("\r\n")
         && let Ok(value) = DeValue::parse(&written.replace("\r\n", "\n"))
         && let DeValue::String(string) = value.get_ref()
@@ -263,20 +264,20 @@ fn toml_value(value: &Spanned<DeValue<'_>>, text: &str, reading: Reading) -> Res
 }
 
 /// Returns the names of a place in the tree.
-pub(crate) fn names(place: &str) -> Vec<&str> {
+pub fn names(place: &str) -> Vec<&str> {
     let mut names: Vec<_> = place.split('/').filter(|name| !name.is_empty()).collect();
     names.pop_if(|name| *name == "_");
     names
 }
 
 /// Returns the suffix of an item's path in lowercase; empty if it has none.
-pub(crate) fn suffix(path: &str) -> String {
+pub fn suffix(path: &str) -> String {
     path.rsplit_once('.').map_or("", |(_, suffix)| suffix).to_ascii_lowercase()
 }
 
 /// Drops what `echo` and editors leave around a plain value: the blank lines around a single line, and the blanks
 /// around a number or a boolean.
-pub(crate) fn without_padding(text: &str) -> &str {
+pub fn without_padding(text: &str) -> &str {
     let trimmed = text.trim_ascii();
     if [Reading::Default, Reading::Alternative]
         .iter()
@@ -294,7 +295,7 @@ pub(crate) fn without_padding(text: &str) -> &str {
 }
 
 /// Parses one item, in the format that the suffix of its path names. With an unknown suffix it is one plain value.
-pub(crate) fn parse(path: &str, bytes: &[u8], reading: Reading) -> Result<Item> {
+pub fn parse(path: &str, bytes: &[u8], reading: Reading) -> Result<Item> {
     let refuse = |why: String| Error::new(ErrorKind::InvalidConfig, format!("{why} path={path:?}"));
     if path.split('/').count() > DEPTH_MAX {
         return Err(refuse(format!("path has more than {DEPTH_MAX} levels")));

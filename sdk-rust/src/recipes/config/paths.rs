@@ -6,12 +6,12 @@ use std::str::FromStr;
 
 use bytes::Bytes;
 use serde_json::Value;
+use folkmoot_formats::{pointers, spring};
+use folkmoot_formats::edit::{self, Position};
+use folkmoot_formats::item::{self, Item, Reading};
+use folkmoot_formats::slots::written_text;
+use folkmoot_formats::tree::{Changes, Items};
 
-use super::edit::{self, Position};
-use super::item::{self, Item, Reading};
-use super::slots::written_text;
-use super::tree::{Changes, Items};
-use super::{pointers, spring};
 use crate::error::{Error, ErrorKind, Result};
 
 /// The suffixes of the formats that can hold several values.

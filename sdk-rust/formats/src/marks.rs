@@ -5,7 +5,7 @@ use serde_json::Value;
 /// Begins a literal. It is doubled at the start of any other text, so no value can forge it.
 const MARK: char = '\0';
 
-/// A string in a tree of [`Reading::Marked`](crate::recipes::config::Reading::Marked).
+/// A string in a tree of [`Reading::Marked`](crate::item::Reading::Marked).
 #[derive(Clone, Copy, Debug)]
 pub struct Marked<'a> {
     /// The text as it was written.
@@ -31,7 +31,7 @@ impl<'a> Marked<'a> {
 }
 
 /// Marks the texts of a written tree that are numbers or booleans in the typed tree of the same items.
-pub(crate) fn mark(written: &mut Value, typed: &Value) {
+pub fn mark(written: &mut Value, typed: &Value) {
     match written {
         Value::Object(map) => map.iter_mut().for_each(|(name, value)| mark(value, &typed[name])),
         Value::Array(list) => list.iter_mut().enumerate().for_each(|(at, value)| mark(value, &typed[at])),

@@ -7,16 +7,16 @@ use std::ops::Range;
 use bytes::Bytes;
 use serde_json::{Map, Value};
 
-use super::item::{self, Reading};
-use super::slots::{self, ItemText, Scalar, Slot, written_text};
-use super::{pointers, scalars};
+use crate::item::{self, Reading};
+use crate::slots::{self, ItemText, Scalar, Slot, written_text};
+use crate::{pointers, scalars};
 
 const BLANKS: [char; 2] = [' ', '\t'];
 const LINE_BREAKS: [char; 2] = ['\r', '\n'];
 
 /// The position of a single value in an item.
 #[derive(Clone, PartialEq, Eq)]
-pub(crate) struct Position {
+pub struct Position {
     /// Index among the item's documents.
     pub document: usize,
     /// JSON pointer within that document.
@@ -30,7 +30,7 @@ impl Position {
 }
 
 /// Returns the item with `text` as the value at `position`; `None` if that value cannot be changed alone.
-pub(crate) fn set(path: &str, bytes: &[u8], position: &Position, text: &str) -> Option<Bytes> {
+pub fn set(path: &str, bytes: &[u8], position: &Position, text: &str) -> Option<Bytes> {
     let editor = Editor::new(path, bytes, position)?;
     let slot = editor.slot()?;
     if slot.value.text == text && !position.get(&editor.documents)?.is_null() {
@@ -49,7 +49,7 @@ pub(crate) fn set(path: &str, bytes: &[u8], position: &Position, text: &str) -> 
 }
 
 /// Returns the item with a new key at `position`, after the last single value of its map; `None` if that fails.
-pub(crate) fn insert(path: &str, bytes: &[u8], position: &Position, text: &str) -> Option<Bytes> {
+pub fn insert(path: &str, bytes: &[u8], position: &Position, text: &str) -> Option<Bytes> {
     let (parent, _) = position.pointer.rsplit_once('/')?;
     let key = pointers::keys(&position.pointer).last()?;
     let mut expected = documents(path, bytes)?;
@@ -70,7 +70,7 @@ pub(crate) fn insert(path: &str, bytes: &[u8], position: &Position, text: &str) 
 }
 
 /// Returns the item without the value at `position`; `None` if that value cannot be removed alone.
-pub(crate) fn remove(path: &str, bytes: &[u8], position: &Position) -> Option<Bytes> {
+pub fn remove(path: &str, bytes: &[u8], position: &Position) -> Option<Bytes> {
     let editor = Editor::new(path, bytes, position)?;
     let removals = removals(editor.item.text, editor.slot()?)?;
     let mut edits = removals.iter().filter_map(|(span, new)| editor.splice(span, new));
@@ -82,7 +82,8 @@ fn documents(path: &str, bytes: &[u8]) -> Option<Vec<Value>> {
     Some(item.documents.into_iter().map(|document| document.value).collect())
 }
 
-pub(crate) fn is_single(value: &Value) -> bool {
+/// Returns whether a value is neither an object nor a list.
+pub fn is_single(value: &Value) -> bool {
     !value.is_object() && !value.is_array()
 }
 

@@ -9,8 +9,10 @@ const SPELLINGS_MAX: usize = 4;
 
 /// One level in the name of a property.
 #[derive(Clone, Copy)]
-pub(crate) struct Segment<'a> {
+pub struct Segment<'a> {
+    /// The name or the index, without brackets.
     pub text: &'a str,
+    /// Whether it stands in brackets.
     pub is_bracketed: bool,
 }
 
@@ -24,7 +26,7 @@ impl Segment<'_> {
 }
 
 /// Splits a name such as `a.b[0][c.d]`. A bracket that is never closed is a part of the last segment.
-pub(crate) fn segments(name: &str) -> impl Iterator<Item = Segment<'_>> {
+pub fn segments(name: &str) -> impl Iterator<Item = Segment<'_>> {
     let mut pending = Some(name);
     std::iter::from_fn(move || {
         let name = pending?;
@@ -38,13 +40,13 @@ pub(crate) fn segments(name: &str) -> impl Iterator<Item = Segment<'_>> {
 }
 
 /// Appends a key to a name.
-pub(crate) fn join(parent: &str, key: &str) -> String {
+pub fn join(parent: &str, key: &str) -> String {
     let dot = if parent.is_empty() || key.starts_with('[') { "" } else { "." };
     format!("{parent}{dot}{key}")
 }
 
 /// Returns the form in which all spellings of a name are equal: `a.max-size[0]` becomes `a/maxsize/0/`.
-pub(crate) fn uniform(name: &str) -> String {
+pub fn uniform(name: &str) -> String {
     let mut form = String::new();
     for Segment { text, is_bracketed } in segments(name) {
         let text =
@@ -57,14 +59,14 @@ pub(crate) fn uniform(name: &str) -> String {
 }
 
 /// Returns a key of a format that Spring does not read. Outside brackets, Spring would drop its special characters.
-pub(crate) fn protect(key: &str) -> String {
+pub fn protect(key: &str) -> String {
     let is_safe = |next: char| next.is_ascii_alphanumeric() || "-._".contains(next);
     let mut before_brackets = key.chars().take_while(|next| *next != '[');
     if before_brackets.all(is_safe) { key.to_owned() } else { format!("[{key}]") }
 }
 
 /// Adds the values of a tree as texts, with names such as `a.b[0]`. `spell` converts each key.
-pub(crate) fn flatten(
+pub fn flatten(
     name: &str,
     value: &Value,
     spell: fn(&str) -> String,
@@ -91,7 +93,7 @@ pub(crate) fn flatten(
 }
 
 /// Passes each value other than an object to `keep`, with its name. Also removes the objects that this empties.
-pub(crate) fn retain(
+pub fn retain(
     map: &mut Map<String, Value>,
     parent: &str,
     keep: &mut impl FnMut(&str, &mut Value) -> bool,
@@ -182,7 +184,7 @@ fn update(base: &mut Map<String, Value>, over: &mut Map<String, Value>) -> HashS
 }
 
 /// Overrides flat properties. Both spellings of a name remain, because a placeholder may need the exact one.
-pub(crate) fn override_properties(base: &mut Map<String, Value>, mut over: Map<String, Value>) {
+pub fn override_properties(base: &mut Map<String, Value>, mut over: Map<String, Value>) {
     if !base.is_empty() {
         update(base, &mut over);
     }
@@ -190,7 +192,7 @@ pub(crate) fn override_properties(base: &mut Map<String, Value>, mut over: Map<S
 }
 
 /// Overrides a tree. A value keeps the place and the spelling that it has in `base`.
-pub(crate) fn override_tree(base: &mut Map<String, Value>, mut over: Map<String, Value>) {
+pub fn override_tree(base: &mut Map<String, Value>, mut over: Map<String, Value>) {
     if !base.is_empty() {
         let used = update(base, &mut over);
         retain(&mut over, "", &mut |name, _| !used.contains(name));
