@@ -103,15 +103,21 @@ impl Client {
     }
 
     /// Returns the user as which this client logs in; `None` if it has only a certificate or a token, or neither.
-    #[doc(hidden)]
-    pub fn user_name(&self) -> Result<Option<String>> {
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) fn user_name(&self) -> Result<Option<String>> {
         Ok(self.connections()?.user())
     }
 
     /// Returns the prefix that this client adds to all keys, but not to those of permissions.
-    #[doc(hidden)]
-    pub fn key_prefix(&self) -> Bytes {
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) fn key_prefix(&self) -> Bytes {
         self.keys().key(b"")
+    }
+
+    /// Returns the key and the end of a range as they're sent to the store, with this client's prefix.
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) fn stored_range(&self, keys: &Keys) -> (Bytes, Bytes) {
+        keys.wire(self.keys())
     }
 }
 

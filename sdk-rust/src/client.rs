@@ -128,20 +128,20 @@ impl Client {
     }
 
     /// Returns ` environment="NAME"` for a message about something that is missing, or nothing without an environment.
-    #[doc(hidden)]
-    pub fn environment_field(&self) -> String {
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) fn environment_field(&self) -> String {
         self.environment().map(|name| format!(" environment={name:?}")).unwrap_or_default()
     }
 
     /// Returns a client with the same connections, whose views each hold at most `bytes`.
-    #[doc(hidden)]
-    pub fn with_view_limit(&self, bytes: usize) -> Self {
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) fn with_view_limit(&self, bytes: usize) -> Self {
         Self { view_limit: Some(bytes), ..self.clone() }
     }
 
     /// Returns the secret by which this client owns its leases (S-17).
-    #[doc(hidden)]
-    pub fn secret(&self) -> u128 {
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) fn secret(&self) -> u128 {
         self.state.load().connections.options.client_secret
     }
 
@@ -156,14 +156,14 @@ impl Client {
     }
 
     /// Returns whether `FOLKMOOT_PASSIVE` is set, so that the client registers nothing and takes no part in releases.
-    #[doc(hidden)]
-    pub fn is_passive(&self) -> bool {
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) fn is_passive(&self) -> bool {
         self.state.load().connections.options.is_passive
     }
 
     /// Returns this process as recipes store it: `<instance>:<pid>`.
-    #[doc(hidden)]
-    pub fn process(&self) -> String {
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) fn process(&self) -> String {
         Process { instance: self.instance_id(), pid: crate::runtime::pid() }.to_string()
     }
 
@@ -383,8 +383,8 @@ impl ClientBuilder {
     }
 
     /// Authenticates with a password that each login requests from `source`.
-    #[doc(hidden)]
-    pub fn auth_source(mut self, name: impl Into<String>, source: PasswordSource) -> Self {
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) fn auth_source(mut self, name: impl Into<String>, source: PasswordSource) -> Self {
         self.options.credentials = Some((name.into(), Password::Source(source)));
         self
     }
@@ -464,8 +464,8 @@ impl ClientBuilder {
     }
 
     /// Replaces the command line in a generated instance id. An interpreter's own arguments differ between workers.
-    #[doc(hidden)]
-    pub fn program_arguments(mut self, arguments: Vec<String>) -> Self {
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) fn program_arguments(mut self, arguments: Vec<String>) -> Self {
         self.program_arguments = Some(arguments);
         self
     }
@@ -482,15 +482,15 @@ impl ClientBuilder {
     }
 
     /// Supplies the connections to the one endpoint.
-    #[doc(hidden)]
-    pub fn sockets(mut self, sockets: SocketSource) -> Self {
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) fn sockets(mut self, sockets: SocketSource) -> Self {
         self.options.sockets = Some(sockets);
         self
     }
 
     /// Sets the author of releases, for a client that acts on behalf of another user.
-    #[doc(hidden)]
-    pub fn author(mut self, author: String) -> Self {
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) fn author(mut self, author: String) -> Self {
         self.options.author = Some(author);
         self
     }
@@ -511,8 +511,8 @@ impl ClientBuilder {
     }
 
     /// Like [`connect_lazy`](Self::connect_lazy), but also owns the leases of the client with this [`Client::secret`].
-    #[doc(hidden)]
-    pub fn connect_lazy_with_secret(self, secret: u128) -> Result<Client> {
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) fn connect_lazy_with_secret(self, secret: u128) -> Result<Client> {
         let Self {
             endpoints,
             namespace,

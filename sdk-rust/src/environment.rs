@@ -30,7 +30,6 @@ pub(crate) fn name() -> Result<String> {
 }
 
 /// Returns the name of this machine.
-#[doc(hidden)]
 pub fn host() -> String {
     #[cfg(unix)]
     let name = {
@@ -53,7 +52,6 @@ pub(crate) fn instance_id(option: Option<String>, arguments: Option<Vec<String>>
 }
 
 /// Returns the instance id that a client gets with these [program arguments](crate::ClientBuilder::program_arguments).
-#[doc(hidden)]
 pub fn default_instance_id(arguments: Vec<String>) -> Result<String> {
     Ok(instance_id(None, Some(arguments))?.text)
 }

@@ -154,8 +154,8 @@ impl From<folkmoot_formats::Error> for Error {
 
 impl Error {
     /// Creates an error. For the crates that build on this one.
-    #[doc(hidden)]
-    pub fn new(kind: ErrorKind, message: impl Into<String>) -> Self {
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) fn new(kind: ErrorKind, message: impl Into<String>) -> Self {
         Self(Box::new(Details {
             kind,
             message: message.into(),
@@ -167,8 +167,8 @@ impl Error {
     }
 
     /// Creates an error of the kind [`ErrorKind::InvalidArgument`].
-    #[doc(hidden)]
-    pub fn invalid(message: impl Into<String>) -> Self {
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) fn invalid(message: impl Into<String>) -> Self {
         Self::new(ErrorKind::InvalidArgument, message)
     }
 
@@ -217,8 +217,8 @@ impl Error {
     }
 
     /// Returns whether the store has refused the client's credentials, or denied it a permission.
-    #[doc(hidden)]
-    pub fn is_refusal(&self) -> bool {
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) fn is_refusal(&self) -> bool {
         self.was_accepted() || matches!(self.kind(), ErrorKind::AuthFailed | ErrorKind::PermissionDenied)
     }
 

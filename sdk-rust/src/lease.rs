@@ -224,8 +224,8 @@ impl Client {
     /// The revocation of an API token shortens its leases (S-18), so such a client renews as soon as its login ends. It
     /// also renews every few seconds, because a member that hangs can't report that, and one that restarts forgets who
     /// holds the lease.
-    #[doc(hidden)]
-    pub async fn until_renewal_is_due(&self, pause: Duration) {
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) async fn until_renewal_is_due(&self, pause: Duration) {
         match self.connections() {
             Ok(connections) if pause > TOKEN_PAUSE_MAX && connections.has_api_token() => {
                 let _ = tokio::time::timeout(TOKEN_PAUSE_MAX, until_login_ends(&connections)).await;
@@ -235,8 +235,8 @@ impl Client {
     }
 
     /// Returns the number of keepalive streams.
-    #[doc(hidden)]
-    pub fn keepalive_stream_count(&self) -> usize {
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) fn keepalive_stream_count(&self) -> usize {
         self.process_state().map_or(0, |state| state.keeper.stream_count())
     }
 }

@@ -1,32 +1,76 @@
-//! A client for Folkmoot and all other stores with the etcd v3 API.
+//! The Rust SDK of Folkmoot: service discovery, configuration, jobs, leaders and locks. It also works with etcd.
 //!
-//! [`Client`] provides methods for [keys and values](kv), leases, [watches](watch), members, maintenance and
-//! authentication. The crate also offers these coordination primitives:
-//!
-//! - [`Session`](session): a lease that is renewed in the background, with a reliable way to check that it is still
-//!   valid.
-//! - [`Mutex`](recipes::mutex) and [`Election`](recipes::election): one holder or leader at a time, with a fencing
-//!   token that keeps a former holder or leader from writing.
-//! - [Jobs](Client::every) that run once for each tick, [shards](Client::shards), [semaphores](Client::semaphore),
-//!   [read-write locks](Client::read_lock), [barriers](Client::double_barrier) and a [queue](Client::receive).
-//! - [`Stm`] to change several keys atomically, [counters](Client::increment), and a [`View`] of a prefix.
-//! - [`Registry`](recipes::registry): service discovery with load balancing in the client.
-//! - [`Config`](recipes::config): typed configuration that is watched, validated and cached on disk. It needs the
-//!   feature `config`.
+//! # Connect
+//! Start a store with `folkmoot dev`. One [`Client`] serves a whole process, and its clones share their connections.
 //!
 //! ```no_run
 //! # async fn example() -> folkmoot_client::Result<()> {
-//! let client = folkmoot_client::Client::connect(["http://127.0.0.1:2379"]).await?;
-//! let guard = client.lock("locks/import").await?;
-//! guard.txn().put("import/cursor", "42").commit().await?;
+//! // Reads FOLKMOOT_ENDPOINTS, and the credentials from the same environment.
+//! let client = folkmoot_client::Client::builder().connect().await?;
+//! client.put("greeting", "hello").await?;
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! It has etcd's calls for [keys](kv), [watches](watch) and leases. Most programs use the recipes below instead.
+//!
+//! # Call services by name
+//! An instance stays in the [registry](recipes::registry) for as long as you keep its registration. A balancer follows
+//! a service's healthy instances, and picks one without a request.
+//!
+//! ```no_run
+//! # async fn example(client: folkmoot_client::Client) -> folkmoot_client::Result<()> {
+//! use folkmoot_client::recipes::registry::{Instance, Policy};
+//!
+//! let registry = client.default_registry();
+//! let registration = registry.register(Instance::new("users", "10.0.0.5:8080")).await?;
+//!
+//! let orders = registry.balancer("orders", Policy::P2c).await?;
+//! println!("calling {}", orders.pick()?.addr());
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! # Follow a configuration
+//! With the feature `config`, a [configuration](recipes::config) is read into your type. If a change doesn't fit, or
+//! the store is away, you keep the last good value.
+//!
+//! ```no_run
+//! # #[cfg(feature = "config")]
+//! # async fn example(client: folkmoot_client::Client) -> folkmoot_client::Result<()> {
+//! #[derive(serde::Deserialize)]
+//! struct Settings {
+//!     rps: u32,
+//! }
+//!
+//! let settings = client.config("users").typed::<Settings>().open().await?;
+//! println!("limit: {}", settings.current().rps);
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! # Do work on one replica
+//! [`Client::every`] runs a job once for each tick, [`Client::lead`] runs work on an elected leader, and
+//! [`Client::lock`] gives you a lock. A process can lose each of them during a pause, so write through its fence: the
+//! store rejects that transaction once another process has taken over.
+//!
+//! ```no_run
+//! # async fn example(client: folkmoot_client::Client) -> folkmoot_client::Result<()> {
+//! let guard = client.lock("apps/users/import").await?;
+//! guard.txn().put("apps/users/cursor", "42").commit().await?;
 //! guard.unlock().await?;
 //! # Ok(())
 //! # }
 //! ```
 //!
+//! There are also [shards](Client::shards), [semaphores](Client::semaphore), [read-write locks](Client::read_lock),
+//! [barriers](Client::double_barrier), [queues](Client::receive), [counters](Client::increment), [`Stm`] to change
+//! several keys atomically, and a [`View`] of a prefix. A [`Session`] lets several of them share a lease.
+//!
 //! # Stability
 //! Shards, semaphores, read-write locks, barriers, queues, views, transactional memory, counters, key history,
-//! activity reports, metrics and traces are experimental and may change in any release.
+//! activity reports, metrics and traces are experimental and may change in any release. So may all that the feature
+//! `unstable` adds, which exists for Folkmoot's own tools.
 //!
 //! # Errors
 //! All calls return [`Error`]; its [`ErrorKind`] is the reason. Each call that contacts the store may fail with
@@ -43,19 +87,17 @@
 //! Keepalives, watches and other background work run on two threads owned by this crate. The crate's futures may be
 //! awaited on any async runtime, or without one.
 
+// Some code has no caller but the tools, which reach it through the feature `unstable`.
+#![cfg_attr(not(feature = "unstable"), allow(dead_code, unused_imports))]
+
 mod activity;
 mod auth;
 mod backoff;
 mod client;
 mod clock;
 mod cluster;
-#[cfg(all(test, feature = "srv"))]
-mod dns_tests;
-#[doc(hidden)]
-pub mod embedding;
 mod environment;
-#[doc(hidden)]
-pub mod environments;
+mod environments;
 mod error;
 mod eviction;
 #[cfg(feature = "uniffi")]
@@ -74,7 +116,6 @@ mod messages;
 pub mod metrics;
 mod missing;
 mod namespace;
-mod operations;
 mod os;
 mod outage;
 mod pages;
@@ -88,14 +129,16 @@ mod stream;
 mod table;
 #[cfg(test)]
 mod test_support;
+#[cfg(test)]
+mod tests;
 mod trace;
 mod transport;
 mod unique;
+#[cfg(feature = "unstable")]
+pub mod unstable;
 mod view;
 #[cfg(test)]
 mod virtual_store;
-#[cfg(test)]
-mod virtual_time;
 pub mod watch;
 mod watch_hub;
 
@@ -104,8 +147,6 @@ pub use auth::{Access, Auth, Permission};
 pub use client::{Client, ClientBuilder};
 pub use cluster::Member;
 pub use error::{Error, ErrorKind, Result};
-#[doc(hidden)]
-pub use history::{ChangeCursor, ChangesPage, DeletionsPage, KeyChange, MemberEvent, RevisionMeta};
 pub use history::{KeyVersion, RevisionAt};
 pub use kv::{
     Compare, Delete, DeleteResponse, Event, EventKind, Get, GetResponse, Header, Is, KeyValue, Keys, Op,
@@ -114,19 +155,14 @@ pub use kv::{
 pub use lease::{Lease, LeaseTtl};
 pub use logins::Logins;
 pub use maintenance::{Alarm, AlarmKind, HashKv, MemberStatus};
-#[cfg(feature = "srv")]
-#[doc(hidden)]
-pub use operations::srv_discovery;
-#[doc(hidden)]
-pub use operations::{discovery, live_import, mirror, permissions, service_access};
 pub use recipes::acquire::AcquireOptions;
 pub use recipes::catalog::RecipeKind;
 pub use recipes::election::{Election, Leader, LeaderEvent, Leadership, Observer, Tenure};
 pub use recipes::fence::{FencedTxn, FencingToken};
 pub use recipes::holders::LockStatus;
-pub use recipes::job::{JobOptions, JobRun, JobStatus, MissedTicks, RunState, Tick};
+pub use recipes::job::{JobOptions, JobRun, MissedTicks, RunState, Tick};
 pub use recipes::message_queue::{
-    ConsumedMessage, Message, MessageState, MessageStatus, QueueStatus, ReceiveOptions,
+    ConsumedMessage, Message, ReceiveOptions,
 };
 pub use recipes::mutex::{Contender, Guard, Mutex};
 pub use recipes::schedule::ticks_after;
@@ -136,18 +172,8 @@ pub use recipes::view::{View, ViewSnapshot};
 pub use runtime::private as runtime;
 pub use session::{BindLeases, LostReason, Session, SessionBuilder, SessionState};
 pub use trace::TraceParent;
-#[doc(hidden)]
-pub use trace::{start_with_parent, with_parent};
 pub use transport::tls::Tls;
 pub use watch::{WatchBatch, WatchBuilder, Watcher, WhenFull};
-#[doc(hidden)]
-pub use {
-    environment::default_instance_id, environment::host, pages::Pages, recipes::catalog::CATALOG_PREFIX,
-    recipes::claim::Claim, recipes::claim::ClaimInfo, recipes::claim::ClaimKind, recipes::claim_loop::Claims,
-    recipes::lead::Candidate, recipes::lead::LeaderRun, recipes::shared_lock::LockMode,
-    recipes::wait_queue::WITHDRAWAL_MAX, transport::endpoint::dial, transport::endpoint::dial_socket,
-    view::PrefixView, view::ViewEvent,
-};
 
 #[cfg(feature = "uniffi")]
 uniffi::setup_scaffolding!("folkmoot_records");

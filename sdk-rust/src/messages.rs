@@ -8,14 +8,13 @@ use crate::transport::Connections;
 
 /// Lease, member and maintenance RPCs with raw protobuf requests and responses. The CLI uses them to print responses as
 /// the store returns them. Not part of the stable API.
-#[doc(hidden)]
 #[derive(Clone, Debug)]
 pub struct Messages(Client);
 
 impl Client {
     /// Returns a low-level interface that takes and returns raw protobuf messages.
-    #[doc(hidden)]
-    pub fn messages(&self) -> Messages {
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) fn messages(&self) -> Messages {
         Messages(self.clone())
     }
 }

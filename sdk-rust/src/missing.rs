@@ -6,7 +6,6 @@ use crate::client::Client;
 
 /// A state of the store, as one client sees it.
 #[derive(Clone, Copy, Debug)]
-#[doc(hidden)]
 pub struct Position {
     /// 0 if it is unknown.
     pub cluster_id: u64,
@@ -36,7 +35,6 @@ enum Sighting {
 
 /// The namespaces that have existed, and that nobody has deleted since.
 #[derive(Debug, Default)]
-#[doc(hidden)]
 pub struct Sightings(BTreeMap<String, Sighting>);
 
 impl Sightings {

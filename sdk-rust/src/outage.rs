@@ -13,7 +13,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-pub(crate) use self::log::{OutageLog, RetryLog, is_explained};
+pub use self::log::RetryLog;
+pub(crate) use self::log::{OutageLog, is_explained};
 use crate::clock::BootInstant;
 use crate::error::{Error, ErrorKind, Result};
 

@@ -7,6 +7,7 @@ use crate::client::Client;
 use crate::error::{Error, ErrorKind, Result};
 use crate::kv::{Get, GetOptions, GetResponse, Keys, OpResponse, Txn, TxnResponse};
 use crate::transport::read_limit::{has_limit, is_over_limit, limit_reads};
+use crate::namespace::prefix_end;
 
 /// The size that a page should have.
 const PAGE_BYTES: usize = 2 << 20;
@@ -17,6 +18,8 @@ const FIRST_KEYS: usize = 128;
 const KEYS_MAX: usize = 10_000;
 /// Factor by which the number of keys grows after a small page, and shrinks after a refused one.
 const STEP: usize = 16;
+/// As the end of a range, it includes all later keys.
+const OPEN_END: &[u8] = b"\0";
 const TOO_LARGE: &str =
     "keys exceed the limit of one reader, delete some, select fewer or raise FOLKMOOT_MAX_VIEW_BYTES";
 
@@ -56,6 +59,7 @@ impl Client {
     }
 
     /// Reads several ranges at one revision.
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
     pub(crate) async fn get_together<const N: usize>(&self, gets: [Get; N]) -> Result<[GetResponse; N]> {
         let key = gets.first().map(Get::first_key).unwrap_or_default();
         let reads = gets.into_iter().fold(Txn::new(), Txn::and_then);
@@ -69,8 +73,8 @@ impl Client {
     }
 
     /// As [`Client::get`], but fails with `ResourceExhausted` if the response exceeds half the limit of a view.
-    #[doc(hidden)]
-    pub async fn get_bounded(&self, get: impl Into<Get>) -> Result<GetResponse> {
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) async fn get_bounded(&self, get: impl Into<Get>) -> Result<GetResponse> {
         let get: Get = get.into();
         self.bounded(&get.first_key(), self.get(get)).await
     }
@@ -78,13 +82,13 @@ impl Client {
 
 /// A cursor that reads a range at one revision, in pages of at most 16 MiB or one key.
 #[derive(Debug)]
-#[doc(hidden)]
 pub struct Pages<'a> {
     client: &'a Client,
     /// `None` after the last page.
     rest: Option<Keys>,
     options: GetOptions,
     page_keys: usize,
+    keys_max: usize,
 }
 
 impl<'a> Pages<'a> {
@@ -92,7 +96,22 @@ impl<'a> Pages<'a> {
     ///
     /// `options` must not sort. With the revision 0, the first page decides the revision.
     pub fn new(client: &'a Client, keys: Keys, options: GetOptions) -> Self {
-        Self { client, rest: Some(keys), options, page_keys: FIRST_KEYS }
+        Self { client, rest: Some(keys), options, page_keys: FIRST_KEYS, keys_max: KEYS_MAX }
+    }
+
+    /// Creates a cursor that reads no values, in pages of up to `page_keys` keys.
+    pub fn of_keys(client: &'a Client, keys: Keys, revision: i64, page_keys: usize) -> Self {
+        let options = GetOptions { revision, keys_only: true, ..GetOptions::default() };
+        Self { client, rest: Some(keys), options, page_keys, keys_max: page_keys }
+    }
+
+    /// Skips the unread keys that begin with `prefix`. Call it with a prefix of the last key that was read.
+    pub fn skip_prefix(&mut self, prefix: &[u8]) {
+        let after = prefix_end(prefix);
+        self.rest = self.rest.take().and_then(|Keys { key, end }| {
+            let has_more = after != OPEN_END && (end == OPEN_END || after < end);
+            has_more.then(|| Keys { key: key.max(after), end })
+        });
     }
 
     /// Returns the revision of the pages.
@@ -143,7 +162,7 @@ impl<'a> Pages<'a> {
         let bytes_per_key = bytes / page.kvs.len().max(1);
         let fitting = PAGE_BYTES.div_ceil(bytes_per_key.max(1));
 
-        let keys_max = KEYS_MAX.min(STEP * self.page_keys);
+        let keys_max = self.keys_max.min(STEP * self.page_keys);
         fitting.min(keys_max)
     }
 }

@@ -11,6 +11,9 @@ use crate::pages::{Pages, too_large};
 use crate::selection::Selection;
 use crate::table::{ENTRY_BYTES, Table};
 
+/// A page of a list of folders is short, because most of its keys may lie in one folder.
+const FOLDER_PAGE_KEYS: usize = 128;
+
 /// Number of values in one response of a sparse selection. Each can be as large as a request.
 const BATCH_VALUES: usize = 32;
 /// Number of puts in one request for their writers.
@@ -118,10 +121,9 @@ fn first_batch(revisions: &[(i64, Vec<Bytes>)]) -> Vec<(&[u8], i64)> {
 
 impl Client {
     /// Returns each `name` for which a key begins with `<prefix><name>/`.
-    #[doc(hidden)]
-    pub async fn folders(&self, prefix: &str) -> Result<Vec<String>> {
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) async fn folders(&self, prefix: &str) -> Result<Vec<String>> {
         let mut names = std::collections::BTreeSet::new();
-        let mut keys = Keys::prefix(prefix);
         let bytes_max = self.view_bytes_max()?;
         let mut bytes = 0;
         let folder_end = |key: &[u8]| {
@@ -129,11 +131,8 @@ impl Client {
             Some(prefix.len() + slash)
         };
 
-        loop {
-            let options = GetOptions { keys_only: true, ..GetOptions::default() };
-            let page =
-                Pages::new(self, keys.clone(), options).next().await?.expect("a range has a first page");
-
+        let mut pages = Pages::of_keys(self, Keys::prefix(prefix), 0, FOLDER_PAGE_KEYS);
+        while let Some(page) = pages.next().await? {
             for kv in &page.kvs {
                 let Some(end) = folder_end(&kv.key) else { continue };
                 let Ok(folder) = std::str::from_utf8(&kv.key[prefix.len()..end]) else { continue };
@@ -145,15 +144,12 @@ impl Client {
                 return Err(too_large(prefix.as_bytes(), bytes_max));
             }
 
-            let last = match page.kvs.last() {
-                Some(last) if page.more => last,
-                _ => return Ok(names.into_iter().collect()),
-            };
-            // Continue behind the last folder, whose other keys add no name, or else directly behind the last key.
-            keys.key = match folder_end(&last.key) {
-                Some(slash) => crate::namespace::prefix_end(&last.key[..=slash]),
-                None => [&last.key[..], b"\0"].concat().into(),
-            };
+            // The other keys of the last folder add no name.
+            if let Some(folder) = page.kvs.last().and_then(|last| Some(&last.key[..=folder_end(&last.key)?])) {
+                pages.skip_prefix(folder);
+            }
+            pages.unpin();
         }
+        Ok(names.into_iter().collect())
     }
 }

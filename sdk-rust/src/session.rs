@@ -47,10 +47,10 @@ const SETUP_MAX: Duration = Duration::from_secs(2);
 const SETUP_DIVISOR: u32 = 10;
 
 /// Options of a [`Session`] as one record, for language bindings.
-#[doc(hidden)]
+#[cfg_attr(feature = "unstable", visibility::make(pub))]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[cfg_attr(feature = "uniffi", derive(uniffi::Record))]
-pub struct SessionOptions {
+pub(crate) struct SessionOptions {
     /// How long the session survives after losing contact with the store; 15 s by default.
     pub ttl: Option<Duration>,
     /// Allows a TTL of less than 5 s.
@@ -91,8 +91,8 @@ impl SessionBuilder {
     }
 
     /// Replaces all options.
-    #[doc(hidden)]
-    pub fn options(mut self, options: SessionOptions) -> Self {
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) fn options(mut self, options: SessionOptions) -> Self {
         self.options = options;
         self
     }
@@ -475,8 +475,8 @@ impl Session {
     }
 
     /// Waits, for at most `limit`, until a cancelled call has deleted its key in the queue `name` (M-4).
-    #[doc(hidden)]
-    pub async fn withdrawn(&self, name: &str, limit: Duration) {
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) async fn withdrawn(&self, name: &str, limit: Duration) {
         // The keys of a session that is over end with its lease.
         if self.check().is_err() {
             return;

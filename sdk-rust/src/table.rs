@@ -29,7 +29,6 @@ const NO_ROOM: &str = "record skipped for lack of room, delete some or raise FOL
 
 /// Changed keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct Change {
     /// Revision that the view has reached.
     pub revision: i64,

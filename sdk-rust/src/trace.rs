@@ -94,13 +94,11 @@ impl fmt::Debug for TraceParent {
 }
 
 /// Runs `work` with this parent, or with none.
-#[doc(hidden)]
 pub fn with_parent<F: Future>(parent: Option<TraceParent>, work: F) -> impl Future<Output = F::Output> {
     CURRENT.scope(parent, work)
 }
 
 /// Calls `start` with this parent, for calls that spawn their task before their first poll.
-#[doc(hidden)]
 pub fn start_with_parent<T>(parent: Option<TraceParent>, start: impl FnOnce() -> T) -> T {
     CURRENT.sync_scope(parent, start)
 }

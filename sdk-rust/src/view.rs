@@ -35,7 +35,6 @@ const BUSY_MAX: Duration = Duration::from_millis(2);
 
 /// Event of a view.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub enum ViewEvent {
     Change(Change),
     /// The connection to the store was lost, or its member lags: the view may be outdated.
@@ -48,7 +47,6 @@ pub enum ViewEvent {
 
 /// A view of all keys with a prefix.
 #[derive(Debug)]
-#[doc(hidden)]
 pub struct PrefixView {
     client: Client,
     keys: Keys,

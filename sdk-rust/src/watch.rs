@@ -61,10 +61,10 @@ pub enum WhenFull {
 pub(crate) type BufferLimits = (usize, usize);
 
 /// Options of a watch as one record, for language bindings.
-#[doc(hidden)]
+#[cfg_attr(feature = "unstable", visibility::make(pub))]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[cfg_attr(feature = "uniffi", derive(uniffi::Record))]
-pub struct WatchOptions {
+pub(crate) struct WatchOptions {
     /// First revision to deliver; `None` starts with the next change.
     pub from_revision: Option<i64>,
     /// Includes the previous key and value in each event.
@@ -103,16 +103,16 @@ impl Client {
     }
 
     /// Returns the number of open watch streams.
-    #[doc(hidden)]
-    pub fn watch_stream_count(&self) -> usize {
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) fn watch_stream_count(&self) -> usize {
         self.process_state().map_or(0, |state| state.hub.stream_count())
     }
 }
 
 impl WatchBuilder {
     /// Replaces all options.
-    #[doc(hidden)]
-    pub fn options(mut self, options: WatchOptions) -> Self {
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) fn options(mut self, options: WatchOptions) -> Self {
         self.options = options;
         self
     }
@@ -192,8 +192,8 @@ impl WatchBuilder {
     }
 
     /// Waits for the first change after `revision`. Meanwhile calls `report` with each new state of the connection.
-    #[doc(hidden)]
-    pub async fn until_change(self, revision: i64, mut report: impl FnMut(bool)) -> Result<()> {
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) async fn until_change(self, revision: i64, mut report: impl FnMut(bool)) -> Result<()> {
         let mut watcher = self.report_connection().open_at(revision + 1)?;
         while let Some(delivery) = std::future::poll_fn(|cx| watcher.poll_delivery(cx)).await {
             match delivery? {

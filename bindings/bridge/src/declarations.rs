@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use folkmoot_client::recipes::declarations as recipe;
+use folkmoot_client::unstable::declarations as recipe;
 
 use crate::client::Client;
 use crate::error::BridgeError;

@@ -7,7 +7,8 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-use folkmoot_client::{TraceParent, with_parent};
+use folkmoot_client::TraceParent;
+use folkmoot_client::unstable::with_parent;
 use tokio::runtime::Handle;
 
 use crate::error::BridgeError;

@@ -5,7 +5,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use folkmoot_client::{self as sdk, ClaimKind, ErrorKind, WITHDRAWAL_MAX};
+use folkmoot_client::{self as sdk, ErrorKind};
+use folkmoot_client::unstable::{ClaimKind, WITHDRAWAL_MAX};
 use futures_util::future::{BoxFuture, FutureExt as _, TryFutureExt as _};
 use parking_lot::Mutex as Lock;
 use tokio::sync::{RwLock, watch};

@@ -1,6 +1,6 @@
 //! What a lifecycle learns from its deployment: the environment variables, and the host to advertise.
 
-use folkmoot_client::recipes::registry::LifecycleVariables;
+use folkmoot_client::unstable::registry::LifecycleVariables;
 
 use crate::client::Client;
 use crate::error::BridgeError;

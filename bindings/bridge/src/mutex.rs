@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use folkmoot_client as sdk;
-use folkmoot_client::recipes::mutex::MutexOptions;
+use folkmoot_client::unstable::MutexOptions;
 use futures_util::TryFutureExt as _;
 
 use crate::error::BridgeError;

@@ -3,7 +3,7 @@
 use std::pin::Pin;
 
 use folkmoot_client as sdk;
-use folkmoot_client::watch::WatchOptions;
+use folkmoot_client::unstable::WatchOptions;
 use futures_util::StreamExt as _;
 
 use crate::client::Client;

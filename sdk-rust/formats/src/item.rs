@@ -10,34 +10,11 @@ use toml::de::{DeTable, DeValue};
 
 use crate::limits::{TreeSize, check_document};
 use crate::profiles::{self, Profiles, Settings};
+pub use crate::reading::Reading;
+use crate::reading::{Content, DEPTH_MAX};
 use crate::scalars::{self, NOT_FINITE, TOO_LARGE};
 use crate::{marks, properties, spring, yaml};
 use crate::error::{Error, ErrorKind, Result};
-
-/// Most names in the path of an item or in the key of a property. The tree is traversed by recursion.
-pub const DEPTH_MAX: usize = 32;
-
-/// An unquoted value such as `123` or `0.50` can mean a number or a text.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Reading {
-    /// The meaning that a reader gets first.
-    Default,
-    /// The other meaning, for a field whose type rejects the first.
-    Alternative,
-    /// For variables and files: a number or a boolean that would print differently is the written text.
-    Written,
-    /// Like `Written`, but each string is [`Marked`](crate::marks::Marked). Only for whole trees.
-    Marked,
-    /// Flat properties, with the names and the texts that Spring Boot reads.
-    Spring,
-}
-
-/// One document, as the parser of its format returns it.
-pub(crate) struct Content {
-    pub value: Value,
-    /// The keys that may concern profiles, in Spring's reading. So all readings select the same documents.
-    pub settings: Value,
-}
 
 /// One document of an item.
 pub struct Document {

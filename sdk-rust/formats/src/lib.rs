@@ -14,10 +14,14 @@ pub mod marks;
 pub mod pointers;
 mod profiles;
 mod properties;
+mod reading;
 pub mod scalars;
 pub mod slots;
 pub mod spring;
+#[cfg(test)]
+mod tests;
 pub mod tree;
+mod values;
 pub mod yaml;
 
 pub use error::{Error, ErrorKind, Result};

@@ -4,10 +4,10 @@ use std::collections::HashMap;
 
 use serde_json::{Map, Value};
 
-use crate::item::{Content, DEPTH_MAX, Reading};
+use crate::reading::{Content, DEPTH_MAX, Reading};
 use crate::limits::check_document_count;
 use crate::scalars::plain;
-use crate::slots::{Scalar, Slot, written_text};
+use crate::values::{Scalar, Slot, written_text};
 use crate::{profiles, spring};
 
 const BLANKS: [char; 3] = [' ', '\t', '\x0c'];

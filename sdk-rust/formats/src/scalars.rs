@@ -2,7 +2,7 @@
 
 use serde_json::{Number, Value};
 
-use crate::item::Reading;
+use crate::reading::Reading;
 
 /// Converting such an integer to a float would silently lose precision.
 pub(crate) const TOO_LARGE: &str = "integer exceeds 64 bits; to store it as a string, put it in quotes";

@@ -6,9 +6,9 @@ use std::rc::Rc;
 use serde_json::{Map, Value};
 use serde_saphyr::granit_parser::{Event, Options, Parser, ScalarStyle, StrInput, Tag};
 
-use crate::item::{Content, Reading};
+use crate::reading::{Content, Reading};
 use crate::limits::{TREE_BYTES_MAX, YAML_NODES_MAX, check_document_count};
-use crate::slots::{self, Slot};
+use crate::values::{self, Slot};
 use crate::{pointers, profiles, scalars};
 
 /// Most levels of a document, with its aliases expanded.
@@ -140,7 +140,7 @@ pub fn slots(text: &str) -> Option<Vec<Slot>> {
                 let Scalar { text, is_plain } = scalar(content.into_owned(), style, tag.as_deref()).ok()?;
                 if role != Role::Key {
                     let is_literal = is_plain && has_type(&text);
-                    slots.push(Slot { entry_start, span, value: slots::Scalar { text, is_literal } });
+                    slots.push(Slot { entry_start, span, value: values::Scalar { text, is_literal } });
                 }
                 role = next_role;
             }

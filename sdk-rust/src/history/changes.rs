@@ -12,13 +12,7 @@ use crate::error::Result;
 use crate::kv::Keys;
 use crate::transport::CallOptions;
 
-/// The revision of a new store.
-const FIRST_REVISION: i64 = 1;
-/// Begins the error of a member whose history begins after the requested time.
-const TOO_EARLY: &str = "history at this time is compacted";
-
 /// Time and author of a revision.
-#[doc(hidden)]
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RevisionMeta {
     /// Time on the leader, in milliseconds since 1970; `None` if time and author were not recorded.
@@ -30,9 +24,9 @@ pub struct RevisionMeta {
     /// Whether the key was deleted because its lease expired. A revocation is no expiry.
     pub is_expiry: bool,
     /// Whether that expiry came early, because the lease's connection had closed.
-    /// [`Client::revision_meta`] doesn't set it.
+    /// Only changes and deletions have it.
     pub is_disconnect: bool,
-    /// The API token whose own expiry explains that of the lease. [`Client::revision_meta`] doesn't set it.
+    /// The API token whose own expiry explains that of the lease. Only changes and deletions have it.
     pub expired_token: Option<String>,
 }
 
@@ -49,7 +43,6 @@ impl RevisionMeta {
 }
 
 /// One change of a key, with the value that it replaced.
-#[doc(hidden)]
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct KeyChange {
     /// The key, without the client's namespace.
@@ -71,7 +64,6 @@ pub struct KeyChange {
 }
 
 /// A position in the history. A revision converts to the position of its first change.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ChangeCursor {
     /// All earlier revisions lie before the position.
@@ -87,7 +79,6 @@ impl From<i64> for ChangeCursor {
 }
 
 /// Result of [`Client::changes`].
-#[doc(hidden)]
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ChangesPage {
     /// The changes, oldest first. Those of the last revision may continue on the next page.
@@ -114,7 +105,6 @@ pub(crate) struct ChangeFilter {
 }
 
 /// Result of [`Client::deletions`].
-#[doc(hidden)]
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DeletionsPage {
     /// The deletions, in key order.
@@ -124,7 +114,6 @@ pub struct DeletionsPage {
 }
 
 /// A change of the cluster, as one member has seen it.
-#[doc(hidden)]
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MemberEvent {
     /// Time on the contacted member, in milliseconds since 1970.
@@ -143,8 +132,8 @@ impl Client {
     ///
     /// # Errors
     /// `PermissionDenied` unless the caller may read each range. On etcd, `is_unsupported_by_store` is true.
-    #[doc(hidden)]
-    pub async fn changes(
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) async fn changes(
         &self,
         ranges: &[Keys],
         from: impl Into<ChangeCursor>,
@@ -185,27 +174,14 @@ impl Client {
         })
     }
 
-    /// Returns the oldest readable revision; 0 if the store was never compacted.
-    ///
-    /// # Errors
-    /// On etcd, `is_unsupported_by_store` is true.
-    #[doc(hidden)]
-    pub async fn compact_revision(&self) -> Result<i64> {
-        // Each page states it, and one without ranges needs no permission.
-        let after_all_changes = i64::MAX;
-        let value_bytes_max = 0;
-        let empty_page = self.changes(&[], after_all_changes, value_bytes_max).await?;
-        Ok(empty_page.compact_revision)
-    }
-
     /// Returns a page of the keys that no longer exist, each with its last deletion, if that is at or after
     /// `from_revision` and not compacted. With `newest_per_folder`, a page has only the newest deletion of each folder,
     /// which is a key up to its last `/`.
     ///
     /// # Errors
     /// As [`Client::changes`].
-    #[doc(hidden)]
-    pub async fn deletions(
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) async fn deletions(
         &self,
         keys: &Keys,
         from_revision: i64,
@@ -233,42 +209,11 @@ impl Client {
         })
     }
 
-    /// Returns the time and the author of a revision in which `key` changed. Returns `None` if it did not change then,
-    /// if that version is compacted or has no time, and on etcd.
-    #[doc(hidden)]
-    pub async fn revision_meta(&self, key: &[u8], revision: i64) -> Result<Option<RevisionMeta>> {
+    /// Returns the newest version of a key at or before a revision, as the store sends it.
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) async fn last_version(&self, key: &[u8], revision: i64) -> Result<Option<pb::Version>> {
         let request = pb::VersionsRequest { key: self.keys().key(key), max_revision: revision, limit: 1 };
-        let mut page = match self.versions_page(request).await {
-            Err(error) if error.is_unsupported_by_store() => return Ok(None),
-            outcome => outcome?,
-        };
-
-        let version =
-            page.versions.pop().filter(|version| version.revision == revision && version.time_ms != 0);
-        Ok(version.map(|version| RevisionMeta {
-            time_ms: Some(version.time_ms),
-            user: version.user,
-            address: version.address,
-            is_expiry: version.is_expiry,
-            is_disconnect: false,
-            expired_token: None,
-        }))
-    }
-
-    /// Returns the first revision at or after a time, in milliseconds since 1970. It may not exist yet. If the history
-    /// begins later, returns the oldest readable revision.
-    ///
-    /// # Errors
-    /// As [`Client::changes`], for the start of `keys`.
-    #[doc(hidden)]
-    pub async fn revision_since(&self, keys: &Keys, time_ms: i64) -> Result<i64> {
-        match self.revision_at(keys, time_ms.saturating_sub(1)).await {
-            Ok(before) => Ok(before.revision.saturating_add(1)),
-            Err(error) if error.message().starts_with(TOO_EARLY) => {
-                Ok(self.compact_revision().await?.max(FIRST_REVISION))
-            }
-            Err(error) => Err(error),
-        }
+        Ok(self.versions_page(request).await?.versions.pop())
     }
 
     /// Returns the changes of the cluster that the contacted member has seen at or after a time, in milliseconds since
@@ -276,14 +221,14 @@ impl Client {
     ///
     /// # Errors
     /// On etcd, `is_unsupported_by_store` is true.
-    #[doc(hidden)]
-    pub async fn member_events(&self, since_ms: i64) -> Result<Vec<MemberEvent>> {
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) async fn member_events(&self, since_ms: i64) -> Result<Vec<MemberEvent>> {
         self.request_member_events(CallOptions::read(), since_ms).await
     }
 
     /// As [`Client::member_events`], from the member at this endpoint, one of [`Client::endpoints`].
-    #[doc(hidden)]
-    pub async fn member_events_at(&self, endpoint: &str, since_ms: i64) -> Result<Vec<MemberEvent>> {
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) async fn member_events_at(&self, endpoint: &str, since_ms: i64) -> Result<Vec<MemberEvent>> {
         let only = Some(self.connections()?.index_of(endpoint)?);
         self.request_member_events(CallOptions { only, ..CallOptions::read() }, since_ms).await
     }

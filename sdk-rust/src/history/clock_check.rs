@@ -38,6 +38,7 @@ impl Client {
     ///
     /// # Errors
     /// Only in an outage, if the store refuses the user, and if the client is closed.
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
     pub(crate) async fn checked_now_ms(&self, key: &[u8]) -> Result<i64> {
         let state = self.process_state()?;
         let last = *state.clock_check.lock();

@@ -38,8 +38,8 @@ pub struct KeyVersion {
 
 impl KeyVersion {
     /// Returns `user@address`, or the part of it that is known.
-    #[doc(hidden)]
-    pub fn author(&self) -> String {
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) fn author(&self) -> String {
         author(&self.user, &self.address)
     }
 }
@@ -64,8 +64,8 @@ pub(crate) fn is_from_etcd(error: &Error) -> bool {
 
 impl Error {
     /// Returns whether the store lacks the call, as etcd lacks Folkmoot's own services.
-    #[doc(hidden)]
-    pub fn is_unsupported_by_store(&self) -> bool {
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) fn is_unsupported_by_store(&self) -> bool {
         is_from_etcd(self) || self.message().starts_with("unknown method") || self.message() == UNSUPPORTED
     }
 }

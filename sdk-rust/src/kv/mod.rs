@@ -1,12 +1,11 @@
 //! Keys and values: reads, writes, transactions, compaction.
 
-mod options;
+pub(crate) mod options;
 mod txn;
 mod types;
 
 pub use options::{Delete, Get, Keys, Order, Put, SortBy};
-#[doc(hidden)]
-pub use options::{GetOptions, PutOptions};
+pub(crate) use options::{GetOptions, PutOptions};
 pub use txn::{ClientTxn, Compare, Is, Op, OpResponse, Txn, TxnResponse};
 pub use types::{DeleteResponse, Event, EventKind, GetResponse, Header, KeyValue, PutResponse};
 

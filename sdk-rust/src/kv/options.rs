@@ -56,8 +56,8 @@ impl Keys {
 
     /// Returns the key and the end of the range, as the protocol defines them: the end is exclusive, empty for a single
     /// key, and `\0` for no upper bound. Used by the CLI.
-    #[doc(hidden)]
-    pub fn bounds(&self) -> (Bytes, Bytes) {
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) fn bounds(&self) -> (Bytes, Bytes) {
         (self.key.clone(), self.end.clone())
     }
 
@@ -130,7 +130,6 @@ pub enum Order {
 }
 
 /// Options of a [`Get`] as one record, for language bindings and the command line.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[cfg_attr(feature = "uniffi", derive(uniffi::Record))]
 pub struct GetOptions {
@@ -184,8 +183,8 @@ impl Get {
     }
 
     /// Replaces all options.
-    #[doc(hidden)]
-    pub fn options(mut self, options: GetOptions) -> Self {
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) fn options(mut self, options: GetOptions) -> Self {
         self.options = options;
         self
     }
@@ -299,7 +298,6 @@ impl Get {
 }
 
 /// Options of a [`Put`] as one record, for language bindings and the command line.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[cfg_attr(feature = "uniffi", derive(uniffi::Record))]
 pub struct PutOptions {
@@ -331,8 +329,8 @@ impl Put {
     }
 
     /// Replaces all options.
-    #[doc(hidden)]
-    pub fn options(mut self, options: PutOptions) -> Self {
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) fn options(mut self, options: PutOptions) -> Self {
         self.options = options;
         self
     }

@@ -88,7 +88,7 @@ pub(crate) fn is_explained(error: &Error) -> bool {
 
 /// Logs the failures of one loop that retries. A cause other than an outage is a warning, once until the loop succeeds.
 #[derive(Debug, Default)]
-pub(crate) struct RetryLog {
+pub struct RetryLog {
     logged: Vec<ErrorKind>,
 }
 

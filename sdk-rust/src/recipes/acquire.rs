@@ -57,8 +57,8 @@ impl Client {
     }
 
     /// As [`Client::lock_with`], in any mode.
-    #[doc(hidden)]
-    pub async fn lock_as(&self, name: &str, mode: LockMode, options: AcquireOptions) -> Result<Guard> {
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) async fn lock_as(&self, name: &str, mode: LockMode, options: AcquireOptions) -> Result<Guard> {
         let waiter =
             &WaiterOptions { value: owner_or_default(self, options.value), ..WaiterOptions::default() };
         let attempt = |session| async move {
@@ -122,8 +122,8 @@ impl Client {
     ///
     /// A binding's cancellation takes effect on another thread, so a call that still waits counts too. Also revokes
     /// the spare leases, because the process may exit right after the close.
-    #[doc(hidden)]
-    pub async fn finish_cleanups(&self) -> Result<()> {
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) async fn finish_cleanups(&self) -> Result<()> {
         let state = self.process_state()?;
         let connections = &state.connections;
         state.spares.revoke_all();

@@ -22,7 +22,6 @@ use crate::selection::SmallValues;
 use crate::session::Session;
 
 /// The reserved prefix, within the namespace of a client.
-#[doc(hidden)]
 pub const CATALOG_PREFIX: &str = ".folkmoot/recipes/";
 /// Begins the record of a leader whose event loop is blocked.
 const STALL_PREFIX: &str = "stalled ";
@@ -67,7 +66,8 @@ impl RecipeKind {
     }
 
     /// Returns the key of the record of a recipe.
-    pub(super) fn key(self, name: &str) -> String {
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) fn key(self, name: &str) -> String {
         format!("{CATALOG_PREFIX}{name}/{}", self.segment())
     }
 }

@@ -25,7 +25,6 @@ const RESTART_DELAY: Duration = Duration::from_secs(1);
 const ERROR_CHARS_MAX: usize = 1000;
 
 /// The subject of a [`Claim`]. Fields of other kinds of claim are zero or empty.
-#[doc(hidden)]
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[cfg_attr(feature = "uniffi", derive(uniffi::Record))]
 pub struct ClaimInfo {
@@ -42,7 +41,6 @@ pub struct ClaimInfo {
 }
 
 /// The kind of subject of a [`Claim`].
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClaimKind {
     Tick,
@@ -90,7 +88,6 @@ impl Kind {
 }
 
 /// A held tick, partition, message or place in a barrier, for language bindings. Dropping it releases it.
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct Claim {
     pub(super) held: HeldLock,
@@ -100,7 +97,6 @@ pub struct Claim {
     pub(super) working: Option<watch::Receiver<()>>,
 }
 
-#[doc(hidden)]
 impl Claim {
     pub(super) fn new(waiter: Waiter, kind: Kind, info: ClaimInfo) -> Self {
         let held = HeldLock::without_gate(waiter).logged_as(kind.public().noun());

@@ -63,7 +63,6 @@ pub(super) enum Source {
 }
 
 /// The ticks of a job, the partitions of a member or the messages of a consumer, for language bindings.
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct Claims {
     client: Client,
@@ -76,7 +75,6 @@ pub struct Claims {
     has_grace_passed: AtomicBool,
 }
 
-#[doc(hidden)]
 impl Claims {
     pub(super) fn new(client: &Client, name: &str, source: Source, grace: Duration) -> Result<Self> {
         // Consumers must be able to empty a queue of any name.

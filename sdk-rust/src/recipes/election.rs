@@ -292,8 +292,8 @@ impl Leadership {
     }
 
     /// Returns the session that holds the leadership.
-    #[doc(hidden)]
-    pub fn session(&self) -> &Session {
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) fn session(&self) -> &Session {
         &self.lock.waiter().session
     }
 
@@ -386,8 +386,8 @@ impl Leadership {
     /// Records that the leader's work has failed, for the problems and the timeline. Call it before resigning. `reason`
     /// is short, and never the message of an error. Has no effect after a loss, or without permission to write the
     /// index.
-    #[doc(hidden)]
-    pub async fn record_failure(&self, reason: Option<&str>) {
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) async fn record_failure(&self, reason: Option<&str>) {
         catalog::record_failure(self.lock.waiter(), reason.unwrap_or(WORK_FAILED)).await;
     }
 

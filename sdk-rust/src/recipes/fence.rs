@@ -50,8 +50,8 @@ impl FencedTxn {
     }
 
     /// Replaces all conditions and operations, for language bindings.
-    #[doc(hidden)]
-    pub fn with(mut self, txn: Txn) -> Self {
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) fn with(mut self, txn: Txn) -> Self {
         self.txn = txn;
         self
     }

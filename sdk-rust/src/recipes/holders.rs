@@ -12,7 +12,7 @@ use super::keys;
 use super::mutex::Contender;
 use super::state::{KeyAt, RecipeState, exactly, excerpt, key_bytes};
 use crate::client::Client;
-use crate::embedding::{is_over_limit, limit_reads};
+use crate::transport::read_limit::{is_over_limit, limit_reads};
 use crate::environments;
 use crate::error::Result;
 use crate::kv::{Get, GetOptions, GetResponse, KeyValue, Keys, Order, SortBy};
@@ -271,14 +271,14 @@ impl Client {
     }
 
     /// As [`Client::locks`], for the first `limit` holders with keys in `ranges`.
-    #[doc(hidden)]
-    pub async fn locks_in(&self, ranges: Vec<Keys>, limit: usize) -> Result<Vec<LockStatus>> {
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) async fn locks_in(&self, ranges: Vec<Keys>, limit: usize) -> Result<Vec<LockStatus>> {
         self.merged_locks_in(ranges, limit, |holders| holders).await
     }
 
     /// As [`Client::locks_in`], but `merge` replaces the rows of each recipe before they count against `limit`.
-    #[doc(hidden)]
-    pub async fn merged_locks_in(
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) async fn merged_locks_in(
         &self,
         ranges: Vec<Keys>,
         limit: usize,
@@ -309,8 +309,8 @@ impl Client {
     }
 
     /// Finds when `holder` was admitted to the lock `name`. Returns `None` if it has released the lock since.
-    #[doc(hidden)]
-    pub async fn admission(&self, name: &str, holder: &KeyAt) -> Result<Option<Admission>> {
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) async fn admission(&self, name: &str, holder: &KeyAt) -> Result<Option<Admission>> {
         let response = self.get(Get::new(&holder.key[..])).await?;
         let Some(kv) = response.into_iter().find(|kv| kv.create_revision == holder.revision) else {
             return Ok(None);

@@ -105,8 +105,8 @@ impl Client {
     }
 
     /// Returns the campaigns of [`Client::lead`], for language bindings.
-    #[doc(hidden)]
-    pub fn candidate(&self, name: &str, options: AcquireOptions) -> Candidate {
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) fn candidate(&self, name: &str, options: AcquireOptions) -> Candidate {
         Candidate::new(self.session_with_ttl(options.ttl), name, options.value, options.timeout)
     }
 }
@@ -143,7 +143,6 @@ async fn record_if_failed<T, E>(work: impl Future<Output = Result<T, E>>, tenure
 }
 
 /// The campaigns of one process in one election.
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct Candidate {
     open: SessionBuilder,
@@ -159,7 +158,6 @@ pub struct Candidate {
     check: Option<Arc<LeaderCheck>>,
 }
 
-#[doc(hidden)]
 impl Candidate {
     /// Creates a candidate that opens a session for each campaign.
     pub fn new(open: SessionBuilder, name: &str, value: Bytes, timeout: Option<Duration>) -> Self {
@@ -270,7 +268,6 @@ impl Candidate {
 }
 
 /// One run of a leader's work.
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct LeaderRun {
     client: Client,
@@ -279,7 +276,6 @@ pub struct LeaderRun {
     started: BootInstant,
 }
 
-#[doc(hidden)]
 impl LeaderRun {
     /// Starts a run under this leadership.
     pub fn of(leadership: &Leadership) -> Self {

@@ -150,8 +150,8 @@ impl Leadership {
     /// Reports this leader as stalled while a `ping` is overdue, without ending the leadership (E-10).
     ///
     /// A ping resolves once the event loop of the work has run, and must not block. Only one is pending at a time.
-    #[doc(hidden)]
-    pub fn report_stalls<P>(&self, ping: impl Fn() -> P + Send + 'static)
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) fn report_stalls<P>(&self, ping: impl Fn() -> P + Send + 'static)
     where
         P: Future<Output = ()> + Send + 'static,
     {

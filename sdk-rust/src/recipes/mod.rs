@@ -15,10 +15,8 @@ pub(crate) mod claim_loop;
 pub mod config;
 pub(crate) mod counter;
 pub(crate) mod cron;
-#[doc(hidden)]
-pub mod declarations;
-#[doc(hidden)]
-pub mod decode;
+pub(crate) mod declarations;
+pub(crate) mod decode;
 pub mod election;
 pub(crate) mod fence;
 #[cfg(test)]
@@ -41,8 +39,7 @@ pub(crate) mod retry_delay;
 pub(crate) mod schedule;
 pub(crate) mod shards;
 pub(crate) mod shared_lock;
-#[doc(hidden)]
-pub mod state;
+pub(crate) mod state;
 pub(crate) mod stm;
 pub(crate) mod time_limit;
 pub(crate) mod view;

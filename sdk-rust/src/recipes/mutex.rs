@@ -27,8 +27,7 @@ use tokio::time::Instant;
 
 use super::fence::{FencedTxn, FencingToken};
 use super::shared_lock::LockMode;
-#[doc(hidden)]
-pub use super::wait_queue::WaiterOptions as MutexOptions;
+pub(crate) use super::wait_queue::WaiterOptions as MutexOptions;
 use super::wait_queue::{self, Gate, HeldLock};
 use super::waiter::{Waiter, WhenTaken, blocked_by, lock_taken};
 use super::{keys, orphan_cleanup, retry};
@@ -92,23 +91,23 @@ impl Session {
 
 impl Mutex {
     /// Replaces all options.
-    #[doc(hidden)]
-    pub fn options(mut self, options: MutexOptions) -> Self {
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) fn options(mut self, options: MutexOptions) -> Self {
         self.options =
             MutexOptions { value: owner_or_default(self.session.client(), options.value), ..options };
         self
     }
 
     /// Shares the lock with other sessions.
-    #[doc(hidden)]
-    pub fn mode(mut self, mode: LockMode) -> Self {
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) fn mode(mut self, mode: LockMode) -> Self {
         self.mode = mode;
         self
     }
 
     /// Writes only the keys that etcd's clients write, and so no record in the catalog.
-    #[doc(hidden)]
-    pub fn unrecorded(mut self) -> Self {
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) fn unrecorded(mut self) -> Self {
         self.when_taken = WhenTaken::Wait;
         self
     }
@@ -302,14 +301,14 @@ impl Guard {
     }
 
     /// Records that the caller has read the key, which contains the lease id (M-13).
-    #[doc(hidden)]
-    pub fn expose_lease(&self) {
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) fn expose_lease(&self) {
         self.0.waiter().session.expose_lease();
     }
 
     /// Returns the token to a binding, which must call [`Guard::expose_lease`] before its caller reads it.
-    #[doc(hidden)]
-    pub fn peek_token(&self) -> FencingToken {
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) fn peek_token(&self) -> FencingToken {
         self.0.waiter().token()
     }
 

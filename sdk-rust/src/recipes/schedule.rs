@@ -18,7 +18,7 @@ const SHIFT_SECONDS_MAX: i32 = 26 * SECONDS_PER_HOUR;
 const CRON_TICKS_COUNTED_MAX: usize = 1000;
 
 #[derive(Clone, Debug)]
-pub(super) enum Schedule {
+pub enum Schedule {
     /// The multiples of this many milliseconds, so that all replicas compute the same ticks.
     Interval(i64),
     /// `text` is the expression as its author wrote it, in upper case.

@@ -279,8 +279,8 @@ impl Client {
     }
 
     /// Returns the partitions of [`Client::shards`], for language bindings.
-    #[doc(hidden)]
-    pub fn partitions(&self, name: &str, count: u32, ttl: Option<Duration>) -> Result<Claims> {
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) fn partitions(&self, name: &str, count: u32, ttl: Option<Duration>) -> Result<Claims> {
         if !(1..=PARTITIONS_MAX).contains(&count) {
             return Err(Error::invalid(format!(
                 "partitions must be between 1 and {PARTITIONS_MAX} partitions={count}"

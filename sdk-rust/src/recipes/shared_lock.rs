@@ -6,7 +6,6 @@ use crate::client::Client;
 use crate::error::{Error, Result};
 
 /// The holders with which a waiter shares a lock.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[cfg_attr(feature = "uniffi", derive(uniffi::Enum))]
 pub enum LockMode {
@@ -37,7 +36,6 @@ impl LockMode {
     }
 
     /// Returns the most holders at a time that this mode tolerates.
-    #[doc(hidden)]
     pub fn limit(self) -> u32 {
         match self {
             Self::Exclusive | Self::Write => 1,
@@ -48,7 +46,6 @@ impl LockMode {
 
     /// Returns whether a task that holds a lock in this mode must not wait for it in the mode `next` (M-11). A task may
     /// collect permits for other tasks.
-    #[doc(hidden)]
     pub fn deadlocks(self, next: Self) -> bool {
         [self, next].iter().any(|mode| matches!(mode, Self::Exclusive | Self::Write))
     }

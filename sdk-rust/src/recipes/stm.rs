@@ -41,8 +41,8 @@ struct Attempt {
 
 impl Stm {
     /// Begins the first run, for language bindings.
-    #[doc(hidden)]
-    pub fn begin(client: &Client) -> Self {
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) fn begin(client: &Client) -> Self {
         Self::new(client.clone(), conflict_backoff())
     }
 
@@ -119,8 +119,8 @@ impl Stm {
     }
 
     /// Commits, and returns `None`. After a conflict, backs off and returns the next run.
-    #[doc(hidden)]
-    pub async fn commit(&self) -> Result<Option<Self>> {
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) async fn commit(&self) -> Result<Option<Self>> {
         let txn = self.txn();
         // All reads were at one revision, so a run without writes needs no commit.
         let is_read_only = txn.success.is_empty();

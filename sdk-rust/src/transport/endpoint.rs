@@ -523,14 +523,12 @@ impl Dialer {
 
 /// Connects to one member immediately, with the same settings that a client uses. Used by the CLI, which contacts
 /// members one by one. Not part of the stable API.
-#[doc(hidden)]
 pub async fn dial(endpoint: &str, tls: Option<&Tls>, connect_timeout: Duration) -> Result<Channel> {
     let url = normalize(endpoint, tls.is_some())?;
     Dialer::new(is_encrypted(&url), tls, connect_timeout)?.connect(&Target::at(&url)).await
 }
 
 /// Like [`dial`], but only over TCP, and without starting HTTP/2. Not part of the stable API.
-#[doc(hidden)]
 pub async fn dial_socket(
     endpoint: &str,
     tls: Option<&Tls>,

@@ -24,7 +24,7 @@ use crate::runtime;
 pub(crate) const RENEWALS_MAX: u32 = 5;
 
 /// The name under which a client logs in with an API token.
-pub(crate) const TOKEN_LOGIN: &str = "token";
+pub const TOKEN_LOGIN: &str = "token";
 
 /// Metadata with which Folkmoot names the user of an issuer's token or of an API token.
 const USER_HEADER: &str = "folkmoot-user";

@@ -12,7 +12,6 @@ use crate::identity::InstanceId;
 const CONNECT_TIMEOUT_DEFAULT: Duration = Duration::from_secs(2);
 const REQUEST_TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
 /// Default of `FOLKMOOT_KEEP_EXPIRED_SECONDS`, and its limit.
-#[doc(hidden)]
 pub const KEEP_EXPIRED_MAX: Duration = Duration::from_secs(300);
 /// Default of `FOLKMOOT_MAX_VIEW_BYTES`.
 const VIEW_BYTES_DEFAULT: usize = 64 << 20;

@@ -25,7 +25,6 @@ const NESTING_VARIABLE: &str = "FOLKMOOT_IN_PASSWORD_COMMAND";
 
 /// Returns the password for one login. It may block, and runs to its end even if the login is cancelled.
 /// The argument is an earlier password that a member has not accepted, and that the source should replace.
-#[doc(hidden)]
 pub type PasswordSource = Arc<dyn Fn(Option<&str>) -> Result<String> + Send + Sync>;
 
 /// A password, or the way to get it for each login.

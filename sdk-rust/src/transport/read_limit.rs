@@ -13,13 +13,11 @@ tokio::task_local! {
 }
 
 /// Runs `work`, whose key-value calls fail once their responses together exceed `bytes`. An inner limit replaces it.
-#[doc(hidden)]
 pub fn limit_reads<F: Future>(bytes: usize, work: F) -> impl Future<Output = F::Output> {
     BYTES_LEFT.scope(Cell::new(bytes), work)
 }
 
 /// Returns whether a call failed because of [`limit_reads`].
-#[doc(hidden)]
 pub fn is_over_limit(error: &Error) -> bool {
     error.message() == OVER_LIMIT
 }

@@ -38,7 +38,6 @@ impl<'a> UnixEndpoint<'a> {
 
 /// Opens the sockets of a `unix:` endpoint, in place of its path.
 #[derive(Clone)]
-#[doc(hidden)]
 pub struct SocketSource(pub Arc<dyn Fn() -> std::io::Result<Box<dyn Socket>> + Send + Sync>);
 
 impl std::fmt::Debug for SocketSource {

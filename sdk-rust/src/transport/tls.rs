@@ -128,8 +128,8 @@ impl Tls {
     }
 
     /// Reads the trusted authorities; `None` unless they were given.
-    #[doc(hidden)]
-    pub fn read_authorities(&self) -> Result<Option<Vec<u8>>> {
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) fn read_authorities(&self) -> Result<Option<Vec<u8>>> {
         match &self.trust {
             Trust::Authorities(pem) => pem.read().map(Some),
             Trust::System | Trust::AnyCertificate => Ok(None),

@@ -31,7 +31,6 @@ pub(crate) struct TokenStore {
 pub(crate) type UsedToken = Option<Arc<MetadataValue<Ascii>>>;
 
 /// A token for no user at all. Without a token, a store takes the user from the client certificate.
-#[doc(hidden)]
 pub const ANONYMOUS: &str = "*/*";
 
 /// Returns the header for a token. etcd and Folkmoot ignore the certificate of a call with the gateway's header.

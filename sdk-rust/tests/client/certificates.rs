@@ -347,7 +347,7 @@ async fn a_stalled_handshake_times_out() {
     let (certificate, _) = Authority::new().sign(&["127.0.0.1"]);
     let endpoint = format!("https://{address}");
     let tls = Tls::from_pem(certificate);
-    let dialing = folkmoot_client::dial(&endpoint, Some(&tls), Duration::from_millis(200));
+    let dialing = folkmoot_client::unstable::dial(&endpoint, Some(&tls), Duration::from_millis(200));
     let error = soon("the timeout", dialing).await.expect_err("the handshake stalls");
     assert_eq!(error.kind(), ErrorKind::Unavailable);
     assert!(error.to_string().contains("connect_timeout=200ms"), "{error}");
@@ -395,7 +395,7 @@ async fn check_member(trusted: &str, shows: &(String, String), expected: Result<
         let member = Member::start(Side { shows: shows.clone(), asks: None, version, protocol: H2 }).await;
         let endpoint = format!("https://{}", member.address);
         let tls = Tls::from_pem(trusted);
-        match (folkmoot_client::dial(&endpoint, Some(&tls), HANG_TIMEOUT).await.map(drop), expected) {
+        match (folkmoot_client::unstable::dial(&endpoint, Some(&tls), HANG_TIMEOUT).await.map(drop), expected) {
             (Ok(()), Ok(())) => drop(soon("an answer", member.client(tls).get("k")).await.unwrap()),
             (Err(error), Err(reason)) => assert!(error.to_string().contains(reason), "{reason}: {error}"),
             (outcome, _) => panic!("{version:?}: expected {expected:?}, got {outcome:?}"),

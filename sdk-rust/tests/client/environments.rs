@@ -9,8 +9,9 @@ use std::future::pending;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use folkmoot_client::environments::{PREFIX, prefix_of};
-use folkmoot_client::recipes::config::{Config, ConfigBuilder, ConfigWatch, generate_key};
+use folkmoot_client::unstable::environments::{PREFIX, prefix_of};
+use folkmoot_client::recipes::config::{Config, ConfigBuilder, ConfigWatch};
+use folkmoot_client::unstable::config::generate_key;
 use folkmoot_client::recipes::registry::{Instance, Subscription};
 use folkmoot_client::{Access, Client, Get, Keys, Result, Watcher};
 use futures_util::StreamExt as _;
@@ -196,7 +197,7 @@ impl<'a> Program<'a> {
             format!("recipes {:?}", client.recipes("").await?),
             format!("leader {:?}", client.leader(&format!("leaders/{COMMON}")).await?),
             format!("last run {:?}", client.last_run(&format!("jobs/{COMMON}")).await?),
-            format!("messages {:?}", client.message_ids(&format!("queues/{COMMON}"), 10).await?),
+            format!("messages {:?}", client.get(Get::prefix(format!("queues/{COMMON}/items/"))).await?.kvs),
             format!("services {:?}", client.service_summaries().await?),
             format!("instances {:?}", client.default_registry().resolve(COMMON).await?),
             format!("configurations {:?}", client.configs().await?),

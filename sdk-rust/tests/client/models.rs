@@ -4,7 +4,8 @@
 
 use std::collections::BTreeSet;
 
-use folkmoot_client::recipes::config::{Config, ConfigWatch, ModelCheck, Publish, ReleaseAction, Setting};
+use folkmoot_client::recipes::config::{Config, ConfigWatch, Publish, ReleaseAction};
+use folkmoot_client::unstable::config::{ModelCheck, Setting};
 use folkmoot_client::{ErrorKind, Get};
 use serde_json::{Value, json};
 

@@ -6,9 +6,8 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use folkmoot_client::recipes::config::{
-    ConfigEvent, Publish, ReaderState, ReleaseKind, Source, generate_key,
-};
+use folkmoot_client::recipes::config::{ConfigEvent, Publish, ReaderState, ReleaseKind, Source};
+use folkmoot_client::unstable::config::generate_key;
 use folkmoot_client::{ErrorKind, Get};
 use futures_util::future::try_join_all;
 use futures_util::{StreamExt as _, stream};

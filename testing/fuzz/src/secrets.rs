@@ -4,7 +4,7 @@ use std::sync::LazyLock;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use folkmoot_client::recipes::config::{check_round_trip, generate_key};
+use folkmoot_client::unstable::config::{check_round_trip, generate_key};
 
 /// Each value of an item named `secret` is a secret, and in the others the value of that key.
 const PATHS: [&str; 9] = [

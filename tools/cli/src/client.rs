@@ -244,7 +244,7 @@ impl ConnectOptions {
         let tls = self.tls.as_ref().map(TlsOptions::for_library);
         let mut refusals = Vec::new();
         for endpoint in &self.endpoints {
-            let dial = folkmoot_client::dial(endpoint, tls.as_ref(), self.dial_timeout);
+            let dial = folkmoot_client::unstable::dial(endpoint, tls.as_ref(), self.dial_timeout);
             let reason = match tokio::time::timeout(self.dial_timeout, dial).await {
                 // One reachable endpoint is enough: the caller's request decides the outcome.
                 Ok(Ok(_)) => return Ok(std::future::pending().await),

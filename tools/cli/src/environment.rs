@@ -6,7 +6,7 @@
 use std::env;
 use std::sync::OnceLock;
 
-use folkmoot_client::environments;
+use folkmoot_client::unstable::environments;
 
 /// Selects an environment. Unlike the other variables, it counts when it's empty, and has no form for etcdctl.
 pub const VARIABLE: &str = "FOLKMOOT_ENVIRONMENT";

@@ -23,7 +23,7 @@ pub fn program_arguments() -> Vec<String> {
 ///
 /// It isn't `FOLKMOOT_INSTANCE_ID`, which would make two servers below one wrapper conflict in the registry.
 pub fn variable() -> Result<(String, OsString)> {
-    let id = folkmoot_client::default_instance_id(program_arguments())?;
+    let id = folkmoot_client::unstable::default_instance_id(program_arguments())?;
     Ok(("FOLKMOOT_DEFAULT_INSTANCE_ID".into(), id.into()))
 }
 

@@ -5,14 +5,14 @@
 //!
 //! Under the name `etcdctl`, nothing is retried.
 
-use folkmoot_client::embedding::{self, Backoff};
 use folkmoot_client::{Error, ErrorKind};
+use folkmoot_client::unstable::{self, Backoff};
 
 use crate::conventions::conventions;
 
 /// Returns whether the store is unavailable, full or replaced, or refuses a command that it has served (C-14, C-17).
 pub fn is_outage(error: &Error) -> bool {
-    conventions().outlasts_outages && (embedding::is_outage(error) || error.is_refusal())
+    conventions().outlasts_outages && (unstable::is_outage(error) || error.is_refusal())
 }
 
 /// Repeats `read` until it succeeds, or fails for another reason than an outage. Not for the first read of a command.

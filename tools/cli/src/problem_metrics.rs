@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::{Arc, LazyLock};
 
-use folkmoot_client::environments;
+use folkmoot_client::unstable::environments;
 use folkmoot_console::Connect;
 use folkmoot_oncall::problems::{Coverage, Problem, ProblemKind, ROOTS, StoreScan};
 use folkmoot_oncall::{Scope, SubjectKind};

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
-use folkmoot_client::srv_discovery::{Records, Service};
+use folkmoot_admin::srv_discovery::{Records, Service};
 use folkmoot_server::config::{Config, LogLevel, ServiceUrl};
 use folkmoot_server::log;
 use folkmoot_server::proxy::{Proxy, ProxyConfig, TlsOptions, TlsProtocol};

@@ -6,7 +6,7 @@ use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 use std::time::Duration;
 
-use folkmoot_client::embedding::{ANONYMOUS, SocketSource};
+use folkmoot_client::unstable::{ANONYMOUS, SocketSource};
 use folkmoot_client::{Client, Tls};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};

@@ -7,7 +7,8 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use folkmoot_client::{CATALOG_PREFIX, Client, ErrorKind, Get, Result};
+use folkmoot_client::unstable::CATALOG_PREFIX;
+use folkmoot_client::{Client, ErrorKind, Get, Result};
 use folkmoot_oncall::Scope;
 use folkmoot_oncall::problems::{Problem, ProblemScan, Services};
 use tokio::sync::{Mutex, OwnedMutexGuard};

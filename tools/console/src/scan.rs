@@ -1,6 +1,6 @@
 //! Reads ranges of any size in pages of bounded size.
 
-use folkmoot_client::embedding::{is_over_limit, limit_reads};
+use folkmoot_client::unstable::{is_over_limit, limit_reads};
 use folkmoot_client::{Client, Get, KeyValue};
 use folkmoot_oncall::Scope;
 use serde::Deserialize;

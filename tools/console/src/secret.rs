@@ -1,6 +1,6 @@
 //! Guesses which plain values are secrets. This protects screens: the caller may read them, and can request them.
 
-use folkmoot_client::environments;
+use folkmoot_client::unstable::environments;
 use memchr::memmem;
 
 const WORDS: [&str; 16] = [

@@ -7,7 +7,7 @@ use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use folkmoot_client::ErrorKind;
-use folkmoot_client::embedding::ANONYMOUS;
+use folkmoot_client::unstable::ANONYMOUS;
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use serde::Serialize;
 use serde::de::DeserializeOwned;

@@ -4,7 +4,8 @@
 //! attribute.
 
 use folkmoot_client::KeyValue;
-use folkmoot_client::recipes::registry::{self, Instance, Layout};
+use folkmoot_client::recipes::registry::Instance;
+use folkmoot_client::unstable::registry::{self, Layout};
 
 use crate::state::{Knowledge, LeftOut, Original};
 use crate::trust::Screen;

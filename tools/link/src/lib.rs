@@ -27,7 +27,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use folkmoot_client::Client;
-use folkmoot_client::recipes::registry::Layout;
+use folkmoot_client::unstable::registry::Layout;
 use folkmoot_kubernetes::Api;
 
 pub use self::copy::ORIGIN_ATTRIBUTE;

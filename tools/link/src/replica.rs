@@ -4,7 +4,8 @@ use std::convert::Infallible;
 use std::pin::pin;
 use std::time::Duration;
 
-use folkmoot_client::{Candidate, ErrorKind, Leadership};
+use folkmoot_client::unstable::Candidate;
+use folkmoot_client::{ErrorKind, Leadership};
 use folkmoot_text::shell_word;
 use tokio::time::{Instant, sleep, timeout};
 

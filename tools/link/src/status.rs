@@ -4,9 +4,9 @@
 
 use std::time::Duration;
 
-use folkmoot_client::kv::GetOptions;
-use folkmoot_client::recipes::registry::Layout;
-use folkmoot_client::{Client, Compare, Delete, Get, Is, KeyValue, Keys, Pages, Put, Txn};
+use folkmoot_client::unstable::{GetOptions, Pages};
+use folkmoot_client::unstable::registry::Layout;
+use folkmoot_client::{Client, Compare, Delete, Get, Is, KeyValue, Keys, Put, Txn};
 use folkmoot_text::shell_word;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};

@@ -1,9 +1,11 @@
 //! Tells a crash from an orderly end. Problems and the timeline share this rule.
 
 use bytes::Bytes;
-use folkmoot_client::recipes::decode::{ElectionRecord, Process};
-use folkmoot_client::recipes::registry::{self, Health, Instance, Record};
-use folkmoot_client::{KeyChange, KeyValue};
+use folkmoot_client::unstable::decode::{ElectionRecord, Process};
+use folkmoot_client::unstable::KeyChange;
+use folkmoot_client::recipes::registry::{Health, Instance};
+use folkmoot_client::unstable::registry::{self, Record};
+use folkmoot_client::KeyValue;
 
 /// Stands for the lease of an earlier record, which the history omits. Without one, the record would read as down.
 const ANY_LEASE: i64 = 1;
@@ -137,7 +139,7 @@ pub(crate) fn failure_of_leader(record: Option<&[u8]>) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use folkmoot_client::RevisionMeta;
+    use folkmoot_client::unstable::RevisionMeta;
     use serde_json::json;
 
     use super::*;

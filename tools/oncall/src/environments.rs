@@ -2,17 +2,18 @@
 
 use std::collections::BTreeSet;
 
-use folkmoot_client::environments::{PREFIX, split};
+use folkmoot_client::unstable::environments::{PREFIX, split};
 use folkmoot_client::{Client, Get, Keys, Result};
 use futures_util::future::try_join_all;
 use tokio::time::{Instant, timeout_at};
+use folkmoot_client::unstable::Pages;
 
 use crate::scope::Scope;
 
 /// Most environments in a list.
 pub const ENVIRONMENTS_MAX: usize = 1000;
 /// A page only has to reach the next environment, and a key can be as large as a request.
-const PAGE_KEYS: i64 = 8;
+const PAGE_KEYS: usize = 8;
 const CONCURRENT_READS: usize = 16;
 
 /// The environments of which a user may read at least a part.
@@ -95,16 +96,15 @@ impl Environments {
     }
 
     async fn add_stored(&mut self, store: &Client, keys: Keys) -> Result<()> {
-        let (start, end) = keys.bounds();
-        let mut start = start.to_vec();
-        let end = end.to_vec();
-        while start < end && !self.is_partial {
-            let page =
-                store.get(Get::new(Keys::range(start..end.clone())).keys_only().limit(PAGE_KEYS)).await?;
+        let mut pages = Pages::of_keys(store, keys, 0, PAGE_KEYS);
+        while !self.is_partial
+            && let Some(page) = pages.next().await?
+        {
             page.kvs.iter().for_each(|kv| self.add(&kv.key));
-
-            let Some(last) = page.kvs.last().filter(|_| page.more) else { break };
-            start = after_environment(&last.key);
+            if let Some((name, _)) = page.kvs.last().and_then(|last| split(&last.key)) {
+                pages.skip_prefix(prefix_of(name).as_bytes());
+            }
+            pages.unpin();
         }
         Ok(())
     }

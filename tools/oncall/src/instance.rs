@@ -5,11 +5,12 @@
 
 use std::collections::BTreeMap;
 
-use folkmoot_client::kv::GetOptions;
+use folkmoot_client::unstable::{GetOptions, CATALOG_PREFIX, environments};
 use folkmoot_client::recipes::config::ReaderState;
-use folkmoot_client::recipes::decode::{ElectionRecord, Process, recorded_recipe};
-use folkmoot_client::recipes::registry::{self, Health, Record};
-use folkmoot_client::{CATALOG_PREFIX, Client, KeyValue, Keys, LockStatus, RecipeKind, Result, environments};
+use folkmoot_client::unstable::decode::{ElectionRecord, Process, recorded_recipe};
+use folkmoot_client::recipes::registry::Health;
+use folkmoot_client::unstable::registry::{self, Record};
+use folkmoot_client::{Client, KeyValue, Keys, LockStatus, RecipeKind, Result};
 use serde::Serialize;
 use tokio::time::Instant;
 

@@ -14,10 +14,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use folkmoot_client::permissions::SHARED_PREFIX;
-use folkmoot_client::recipes::registry::Layout;
-use folkmoot_client::recipes::state::KeyAt;
-use folkmoot_client::{CATALOG_PREFIX, Client, Delete, Error, KeyChange, KeyValue, Put, Result, Txn};
+use folkmoot_admin::permissions::SHARED_PREFIX;
+use folkmoot_client::unstable::registry::Layout;
+use folkmoot_client::unstable::state::KeyAt;
+use folkmoot_client::unstable::{CATALOG_PREFIX, KeyChange};
+use folkmoot_client::{Client, Delete, Error, KeyValue, Put, Result, Txn};
 use jiff::Timestamp;
 
 use crate::problem::{Problem, ProblemKind, Severity};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use folkmoot_client::recipes::decode::Process;
+use folkmoot_client::unstable::decode::Process;
 use folkmoot_diagnosis::{Check, Remedy};
 use folkmoot_proto::etcdserverpb::ClusterProblem;
 use folkmoot_text::shell_word;
@@ -341,7 +341,7 @@ impl ProblemKind {
             Self::QueueOldMessage | Self::QueueDeadLetters => format!("queue show {name}"),
             Self::LinkDown | Self::LinkLags | Self::LinkIncomplete => "link list".to_owned(),
             Self::DamagedRecord => {
-                let prefix = subject.prefix().unwrap_or_else(|| folkmoot_client::CATALOG_PREFIX.to_owned());
+                let prefix = subject.prefix().unwrap_or_else(|| folkmoot_client::unstable::CATALOG_PREFIX.to_owned());
                 format!("get --prefix --keys-only {}", argument(&prefix))
             }
             Self::Unchecked => "problems --command-timeout 1m".to_owned(),

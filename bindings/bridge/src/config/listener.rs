@@ -6,7 +6,8 @@ use std::time::{Duration, Instant};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use folkmoot_client::ErrorKind;
-use folkmoot_client::recipes::config::{ConfigChange, ConfigEvent, ConfigWatch, Refusal};
+use folkmoot_client::recipes::config::{ConfigChange, ConfigEvent, ConfigWatch};
+use folkmoot_client::unstable::config::Refusal;
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
 

@@ -21,61 +21,29 @@
 
 #[cfg(test)]
 mod go_vectors;
-mod models;
+pub(crate) mod models;
 mod namespace;
-mod paths;
-mod publishing;
-pub(super) mod releases;
+pub(crate) mod paths;
+pub(crate) mod publishing;
+pub(crate) mod releases;
 mod rules;
-mod secrets;
-mod subscribing;
+pub(crate) mod secrets;
+pub(crate) mod subscribing;
 
-#[doc(hidden)]
-pub use folkmoot_formats::item::{Reading, parse_as_written};
-#[doc(hidden)]
-pub use folkmoot_formats::marks::Marked;
-#[doc(hidden)]
-pub use paths::DOCUMENT_SUFFIXES;
 pub use paths::{Found, Lookup, NameKind};
-#[doc(hidden)]
-pub use folkmoot_formats::scalars::{OCTAL_ADVICE, is_ambiguous_octal};
-#[doc(hidden)]
-pub use models::outline::SettingKind;
 pub use namespace::Config;
-#[doc(hidden)]
-pub use publishing::advice::ModelCheck;
-#[doc(hidden)]
-pub use publishing::copy::{CopyOptions, CopyPlan};
 pub use publishing::preview::Preview;
-#[doc(hidden)]
-pub use publishing::publish::PublishOptions;
 pub use publishing::publish::{Publish, ReleaseAction};
 pub use publishing::purge::Purge;
 pub use publishing::responses::WaitProgress;
 pub use publishing::wait::Wait;
 pub use releases::history::Release;
-#[doc(hidden)]
-pub use releases::in_use::Staged;
 pub use releases::ledger::ReleaseKind;
-#[doc(hidden)]
-pub use releases::readers::ReaderCounts;
 pub use releases::readers::{ReaderState, ReaderStatus};
-#[doc(hidden)]
-pub use releases::settings::{RunningValue, Setting, Settings};
 pub use rules::ReleaseState;
-#[doc(hidden)]
-pub use secrets::cipher::generate_key;
-#[doc(hidden)]
-pub use secrets::encryption::check_round_trip;
 pub use secrets::masking::ItemChange;
 pub use secrets::masking::Secrets;
-#[doc(hidden)]
-pub use secrets::promotion::CopiedSecrets;
 pub use subscribing::builder::ConfigBuilder;
-#[doc(hidden)]
-pub use subscribing::builder::ConfigOptions;
 pub use subscribing::decide::batches::RollingRestart;
-#[doc(hidden)]
-pub use subscribing::decide::model::Refusal;
 pub use subscribing::deliver::reader::ConfigWatch;
 pub use subscribing::events::{ConfigChange, ConfigEvent, Rejection, Source};

@@ -90,8 +90,8 @@ impl Client {
 
 impl Config {
     /// Returns whether the namespace has items or releases.
-    #[doc(hidden)]
-    pub async fn exists(&self) -> Result<bool> {
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) async fn exists(&self) -> Result<bool> {
         if check_namespace(&self.namespace).is_err() {
             return Ok(false);
         }

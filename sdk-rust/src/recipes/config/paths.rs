@@ -109,8 +109,8 @@ fn refuse(why: &str, path: &str, item: &str) -> Error {
 
 impl Lookup {
     /// Returns the profile that selects each document of an item; none if the item cannot be parsed.
-    #[doc(hidden)]
-    pub fn profiles(name: &str, bytes: &[u8]) -> Vec<String> {
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) fn profiles(name: &str, bytes: &[u8]) -> Vec<String> {
         let Ok(item) = item::parse(name, bytes, Reading::Written) else { return Vec::new() };
         item.settings().map(|settings| settings.on_profile.clone()).collect()
     }
@@ -138,8 +138,8 @@ impl Lookup {
     }
 
     /// Returns a note for the user, if setting `name` may not do what they expect.
-    #[doc(hidden)]
-    pub fn note(&self, items: &[(String, Bytes)], name: &str) -> Option<String> {
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) fn note(&self, items: &[(String, Bytes)], name: &str) -> Option<String> {
         let items = Items::from_iter(items.iter().cloned());
         match self.target_among(&items, name).ok()? {
             Target::Missing if self.flat_place(&items, &mut BTreeMap::new(), name).is_some() => None,

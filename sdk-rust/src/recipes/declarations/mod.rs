@@ -40,8 +40,8 @@ pub struct Declarations {
 
 impl Client {
     /// Returns empty declarations for a service in a registry namespace. Sends no request.
-    #[doc(hidden)]
-    pub fn declarations(&self, service: &str, namespace: &str) -> Declarations {
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) fn declarations(&self, service: &str, namespace: &str) -> Declarations {
         let owner = Owner { service: service.into(), namespace: namespace.into(), process: self.process() };
         let shared = Shared {
             client: self.clone(),

@@ -4,11 +4,11 @@
 //! second one records the end and deletes the claim. Clocks decide only when a replica tries.
 
 pub(super) mod decode;
-mod operator;
-mod record;
+pub(crate) mod record;
 mod run;
 mod skips;
 pub(super) mod state;
+pub(crate) mod status;
 
 use std::convert::Infallible;
 use std::fmt::Display;
@@ -16,7 +16,6 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
-pub use self::operator::JobStatus;
 use self::record::{JobKeys, Record};
 pub use self::record::{JobRun, RunState};
 use self::run::Retries;
@@ -502,8 +501,8 @@ impl Client {
 
     /// Returns the ticks of [`Client::every`], for language bindings. `kill_after` is the time after which the caller
     /// kills work that it has stopped, or zero if it cannot.
-    #[doc(hidden)]
-    pub fn job(
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) fn job(
         &self,
         name: &str,
         schedule: &str,

@@ -7,7 +7,7 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::kv::{KeyValue, Keys, Put};
 
 /// Number of runs that a job keeps, including the last one.
-pub(super) const RUNS_KEPT: u64 = 20;
+pub const RUNS_KEPT: u64 = 20;
 /// A runner writes far less. The parser keeps unknown fields, at many times their size.
 const RECORD_BYTES_MAX: usize = 64 << 10;
 
@@ -16,7 +16,7 @@ const FUTURE_MAX_MS: i64 = 60_000;
 
 /// The keys below the name of a job.
 #[derive(Debug)]
-pub(super) struct JobKeys {
+pub struct JobKeys {
     /// The record of the last run, or `null` before the first.
     pub last: String,
     /// The time of the job's creation in milliseconds since 1970, until its first run.
@@ -109,7 +109,7 @@ pub struct FailureStreak {
 
 /// The JSON of a run in the store.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct Record {
+pub struct Record {
     pub schedule: String,
     /// Counts the runs, and selects the place in the ring.
     #[serde(default)]

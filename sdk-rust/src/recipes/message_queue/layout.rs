@@ -9,7 +9,7 @@ use crate::recipes::keys::check_stored_name;
 
 /// A prefix whose keys end with the id of a message.
 #[derive(Clone, Debug)]
-pub(super) struct Folder(String);
+pub struct Folder(String);
 
 impl Folder {
     pub fn key(&self, id: &[u8]) -> Bytes {
@@ -41,7 +41,7 @@ impl Folder {
 
 /// The keys below the name of a queue.
 #[derive(Clone, Debug)]
-pub(super) struct QueueKeys {
+pub struct QueueKeys {
     pub name: String,
     /// The values of the messages.
     pub items: Folder,
@@ -78,13 +78,14 @@ impl QueueKeys {
     }
 }
 
-pub(super) fn new_id() -> String {
+/// Returns an id for a new message.
+pub fn new_id() -> String {
     format!("{:032x}", crate::unique::number())
 }
 
 /// The deliveries of a message. Times are in milliseconds since 1970, on the clock of the last receiver.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(super) struct Attempts {
+pub struct Attempts {
     /// Earliest time of the next delivery. It is the first field of the JSON, so the store can sort by it.
     pub due_ms: i64,
     pub count: u32,

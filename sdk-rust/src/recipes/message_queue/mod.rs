@@ -6,8 +6,7 @@
 pub(super) mod decode;
 mod delivery;
 mod head;
-mod layout;
-mod operator;
+pub(crate) mod layout;
 mod policy;
 mod reader;
 mod receiver;
@@ -21,7 +20,6 @@ use bytes::Bytes;
 
 pub(crate) use self::delivery::{Delivery, Rejection};
 use self::layout::QueueKeys;
-pub use self::operator::{MessageState, MessageStatus, QueueStatus};
 use self::policy::Policy;
 pub(crate) use self::reader::Readers;
 use self::reader::Share;
@@ -219,16 +217,16 @@ impl Client {
     }
 
     /// Returns the messages of [`Client::consume`], for language bindings.
-    #[doc(hidden)]
-    pub fn consumer(&self, name: &str, options: ReceiveOptions) -> Result<Claims> {
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) fn consumer(&self, name: &str, options: ReceiveOptions) -> Result<Claims> {
         Policy::of(&options)?;
         let grace = options.grace.unwrap_or(GRACE_DEFAULT);
         Claims::new(self, name, Source::Queue(options, Consumer::default()), grace)
     }
 
     /// As [`Client::receive_with`], for language bindings.
-    #[doc(hidden)]
-    pub async fn claim_message(&self, name: &str, options: ReceiveOptions) -> Result<Claim> {
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) async fn claim_message(&self, name: &str, options: ReceiveOptions) -> Result<Claim> {
         self.next_message(name, options, None).await
     }
 

@@ -48,8 +48,8 @@ impl Client {
     ///
     /// # Cancel safety
     /// Dropping the future has no effect.
-    #[doc(hidden)]
-    pub async fn advertised_host(&self, listening: &[String], port: Option<u16>) -> Result<String> {
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) async fn advertised_host(&self, listening: &[String], port: Option<u16>) -> Result<String> {
         if let Some(host) = LifecycleVariables::read()?.host {
             return Ok(host);
         }

@@ -144,7 +144,6 @@ impl RegistrationGroup {
     }
 
     /// Returns a future that fails if a write of this instance is outstanding. Sends no request.
-    #[doc(hidden)]
     pub fn confirm(&self, service: &str, id: &str) -> impl Future<Output = Result<()>> + Send + use<> {
         self.queue(self.key(service, id), Wanted::Unchanged)
     }
@@ -332,7 +331,6 @@ fn stated_node(record: &[u8]) -> Option<String> {
 /// Returns the record of an instance that another process registers, and for which that one has `reported` a health.
 ///
 /// An operator changes only `health`, so the two show later whether the record was edited.
-#[doc(hidden)]
 pub fn encode_reported(instance: &Instance, reported: Health) -> Vec<u8> {
     // The format of etcd's package `naming`, as in `Instance::encode`.
     let mut record = json!({"Op": 0, "Addr": instance.addr(), "Metadata": instance});
@@ -341,7 +339,6 @@ pub fn encode_reported(instance: &Instance, reported: Health) -> Vec<u8> {
 }
 
 /// Returns the health that a group or a link has given a record.
-#[doc(hidden)]
 pub fn reported_health(record: &[u8]) -> Option<Health> {
     let record = limits::parse(record)?;
     serde::Deserialize::deserialize(&record["Metadata"]["reported"]).ok()
@@ -350,7 +347,6 @@ pub fn reported_health(record: &[u8]) -> Option<Health> {
 /// Returns `Draining` or `Maintenance` if an operator has set it in this record.
 ///
 /// An operator changes `health` but not `reported`, so a later process can still tell which of them drained a record.
-#[doc(hidden)]
 pub fn operator_health(record: &[u8]) -> Option<Health> {
     let stated = Instance::stated_health(record)?;
     let is_edited = reported_health(record) != Some(stated);

@@ -112,9 +112,9 @@ pub struct Instance {
     #[cfg_attr(feature = "uniffi", uniffi(default = 0))]
     pub since_ms: i64,
     /// For the agent: whether the instance is in use although its lease has expired. Never read from a record.
-    #[doc(hidden)]
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     #[cfg_attr(feature = "uniffi", uniffi(default = false))]
+    #[doc(hidden)]
     pub is_expired: bool,
 }
 
@@ -219,14 +219,14 @@ impl Instance {
     }
 
     /// Returns whether the instance is healthy and has a weight.
-    #[doc(hidden)]
-    pub fn takes_calls(&self) -> bool {
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) fn takes_calls(&self) -> bool {
         matches!(self.health, Health::Up | Health::Degraded) && self.weight > 0
     }
 
     /// Degrades an instance that is up, so that every protocol serves it only if its service has nothing better.
-    #[doc(hidden)]
-    pub fn make_last_resort(&mut self, reason: &str) {
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) fn make_last_resort(&mut self, reason: &str) {
         if self.health == Health::Up {
             // Any time would differ between the leaders of a link, and so cause writes.
             let unknown_start = 0;
@@ -236,8 +236,8 @@ impl Instance {
     }
 
     /// Returns whether the instance was up until [`Self::make_last_resort`].
-    #[doc(hidden)]
-    pub fn is_last_resort(&self) -> bool {
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) fn is_last_resort(&self) -> bool {
         self.health == Health::Degraded && self.attrs.contains_key(LAST_RESORT_ATTRIBUTE)
     }
 
@@ -292,8 +292,8 @@ impl Instance {
 
     /// Checks the names, the address and the size for a [`RegistrationGroup`](super::RegistrationGroup), where the port is
     /// optional.
-    #[doc(hidden)]
-    pub fn check_for_group(&self) -> Result<()> {
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) fn check_for_group(&self) -> Result<()> {
         Self { port: self.port.max(1), ..self.clone() }.check_new()
     }
 

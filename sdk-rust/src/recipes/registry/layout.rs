@@ -28,7 +28,6 @@ enum Format {
 
 /// Finds and decodes the records of a namespace. In all formats, a key is `<prefix><service>/<id>`.
 #[derive(Clone, Debug)]
-#[doc(hidden)]
 pub struct Layout {
     namespace: String,
     format: Format,
@@ -234,3 +233,13 @@ fn endpoint(url: &Value) -> Option<(String, &str)> {
     let address = rest.split(['/', '?']).next()?;
     Some((format!("{scheme}{suffix}"), address))
 }
+
+/// Decodes the record under the key `services/<namespace>/<service>/<id>`.
+pub fn read(kv: &KeyValue) -> Option<Instance> {
+    let mut names = std::str::from_utf8(&kv.key).ok()?.splitn(4, '/').skip(1);
+    let namespace = names.next()?;
+    let service = names.next().filter(|service| !service.is_empty())?;
+    let id = names.next()?;
+    Instance::read(namespace, service, id, kv)
+}
+

@@ -32,75 +32,54 @@ mod endings;
 mod expiry;
 mod fields;
 mod filter;
-mod group;
+pub(crate) mod group;
 mod hash_ring;
 pub(super) mod health;
-mod host_maintenance;
+pub(crate) mod host_maintenance;
 mod host_rule;
-#[doc(hidden)]
-pub mod http_call;
+pub(crate) mod http_call;
 mod instance;
-mod layout;
+pub(crate) mod layout;
 mod limits;
 mod neighbours;
 mod plan;
 mod pool;
-mod reason;
-mod record;
+pub(crate) mod reason;
+pub(crate) mod record;
 mod record_watches;
 mod record_writer;
-mod registration;
+pub(crate) mod registration;
 mod registration_task;
 mod rotation;
-mod service_view;
-#[doc(hidden)]
-pub mod spellings;
+pub(crate) mod service_view;
+pub(crate) mod spellings;
 mod subscribe;
-mod summary;
-mod variables;
-mod worker;
+pub(crate) mod summary;
+pub(crate) mod variables;
+pub(crate) mod worker;
 
 pub use balance::{Outcome, Policy};
 pub use filter::Filter;
-pub use group::RegistrationGroup;
-#[doc(hidden)]
-pub use group::{encode_reported, operator_health, reported_health};
-#[doc(hidden)]
-pub use host_maintenance::{HostMaintenance, MaintenanceRequest};
+pub(crate) use group::RegistrationGroup;
 pub use instance::{CheckStatus, Health, Instance};
-#[doc(hidden)]
-pub use layout::Layout;
 pub use reason::HealthReport;
-#[doc(hidden)]
-pub use reason::REASON_INTERVAL;
-#[doc(hidden)]
-pub use record::Record;
 pub use registration::{OnConflict, RegisterBuilder, Registration, RegistrationEvent, RegistrationEvents};
-#[doc(hidden)]
-pub use registration::{RegisterOptions, WeakRegistration};
-#[doc(hidden)]
-pub use service_view::ServiceView;
 pub use subscribe::{Balancer, Pick, ServiceEvent, Subscription};
-#[doc(hidden)]
-pub use summary::{HealthCounts, ServiceSummary};
-#[doc(hidden)]
-pub use variables::LifecycleVariables;
-#[doc(hidden)]
-pub use worker::Worker;
 
 use std::path::PathBuf;
 use std::time::Duration;
 
 use self::cached_view::{CacheOptions, CachedView};
 use self::drain_note::DrainNote;
+use self::layout::Layout;
 use self::reason::HealthSetter;
+use self::record::Record;
+use self::service_view::ServiceView;
 use self::summary::Detail;
 use crate::client::Client;
 use crate::clock::now_ms;
 use crate::error::{Error, ErrorKind, Result};
 use crate::kv::{Compare, Get, Is, KeyValue, Put, Txn};
-#[doc(hidden)]
-pub use crate::transport::options::KEEP_EXPIRED_MAX;
 
 /// Most attempts to write a record that other clients change at the same time.
 const WRITE_ATTEMPTS_MAX: usize = 16;
@@ -148,16 +127,6 @@ fn segment<'a>(what: &str, text: &'a str) -> Result<&'a str> {
     Ok(text)
 }
 
-/// Decodes the record under the key `services/<namespace>/<service>/<id>`.
-#[doc(hidden)]
-pub fn read(kv: &KeyValue) -> Option<Instance> {
-    let mut names = std::str::from_utf8(&kv.key).ok()?.splitn(4, '/').skip(1);
-    let namespace = names.next()?;
-    let service = names.next().filter(|service| !service.is_empty())?;
-    let id = names.next()?;
-    Instance::read(namespace, service, id, kv)
-}
-
 impl Registry {
     /// Sets the zone of this process. Balancers prefer instances of the same zone.
     pub fn zone(mut self, zone: impl Into<String>) -> Self {
@@ -202,7 +171,8 @@ impl Registry {
     }
 
     /// Returns an empty group of registrations, which share one lease with this TTL. Sends no request.
-    pub fn group(&self, ttl: Duration) -> Result<RegistrationGroup> {
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) fn group(&self, ttl: Duration) -> Result<RegistrationGroup> {
         RegistrationGroup::start(self, ttl)
     }
 
@@ -281,8 +251,8 @@ impl Registry {
     ///
     /// # Errors
     /// As for [`Self::set_health`]. It's a failed precondition if an agent or a link maintains the record.
-    #[doc(hidden)]
-    pub async fn set_weight(&self, service: &str, id: &str, weight: u32) -> Result<()> {
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) async fn set_weight(&self, service: &str, id: &str, weight: u32) -> Result<()> {
         let key = format!("{}{}", self.writable_prefix(service)?, segment("id", id)?);
         let refusal = |kind, text: &str| Error::new(kind, format!("{text} service={service:?} id={id:?}"));
         for _ in 0..WRITE_ATTEMPTS_MAX {
@@ -348,8 +318,8 @@ impl Registry {
     }
 
     /// Like [`Self::subscribe`], but never with expired instances.
-    #[doc(hidden)]
-    pub async fn subscribe_registered(&self, service: &str) -> Result<Subscription> {
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) async fn subscribe_registered(&self, service: &str) -> Result<Subscription> {
         let view = ServiceView::without_expired(&self.client, &self.layout, Some(service)).await?;
         let registry = self.clone();
         Ok(Subscription::new(view.into(), self.layout.clone(), move |instance| registry.accepts(instance)))

@@ -8,7 +8,6 @@ use crate::redaction::redact;
 const REASON_BYTES_MAX: usize = 120;
 const CHECK_FAILED: &str = "health check failed";
 /// Shortest time between two writes that change only the reason.
-#[doc(hidden)]
 pub const REASON_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The party that set a health status.

@@ -17,7 +17,6 @@ const BEST_FIRST: [Health; 6] =
     [Health::Up, Health::Degraded, Health::Starting, Health::Down, Health::Maintenance, Health::Draining];
 
 /// The stored form of a [`Registration`](super::Registration). Callers of the service read only `instance`.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq)]
 pub struct Record {
     pub instance: Instance,

@@ -61,7 +61,6 @@ pub enum RegistrationEvent {
 }
 
 /// Options of a registration as one record, for language bindings.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[cfg_attr(feature = "uniffi", derive(uniffi::Record))]
 pub struct RegisterOptions {
@@ -85,8 +84,8 @@ impl RegisterBuilder {
     }
 
     /// Replaces all options.
-    #[doc(hidden)]
-    pub fn options(mut self, options: RegisterOptions) -> Self {
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) fn options(mut self, options: RegisterOptions) -> Self {
         self.options = options;
         self
     }
@@ -320,8 +319,8 @@ impl Registration {
     }
 
     /// Sets the health from the caller's own check, unless this worker is draining or in maintenance.
-    #[doc(hidden)]
-    pub fn report_check(&self, health: HealthReport) {
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) fn report_check(&self, health: HealthReport) {
         report(&self.health, health);
     }
 
@@ -336,14 +335,14 @@ impl Registration {
     }
 
     /// Waits until the registration has ended, by a conflict or with its client.
-    #[doc(hidden)]
-    pub async fn ended(&self) {
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) async fn ended(&self) {
         self.stop.closed().await;
     }
 
     /// Returns a handle that can end this registration, and does not keep it alive.
-    #[doc(hidden)]
-    pub fn downgrade(&self) -> WeakRegistration {
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) fn downgrade(&self) -> WeakRegistration {
         WeakRegistration(self.stop.downgrade())
     }
 
@@ -454,19 +453,16 @@ impl Drop for Registration {
 }
 
 /// Ends a registration for a client that closes.
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct WeakRegistration(mpsc::WeakSender<Stop>);
 
 impl WeakRegistration {
     /// Returns whether the registration has ended, or was dropped.
-    #[doc(hidden)]
     pub fn is_over(&self) -> bool {
         self.0.upgrade().is_none_or(|stop| stop.is_closed())
     }
 
     /// Ends the registration, as a crash if there is a `failure`. Waits for the store without a limit.
-    #[doc(hidden)]
     pub async fn end(self, failure: Option<&str>) {
         let Some(stop) = self.0.upgrade() else { return };
         let failure = failure.map(|reason| Health::Down.because(reason));

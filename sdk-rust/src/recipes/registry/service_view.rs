@@ -48,7 +48,6 @@ enum News {
 
 /// Follows one service, or all. Its changes show an expired instance as put for as long as it stays in use.
 #[derive(Debug)]
-#[doc(hidden)]
 pub struct ServiceView {
     registered: PrefixView,
     kept: BTreeMap<Bytes, Kept>,

@@ -115,8 +115,8 @@ impl Subscription {
     }
 
     /// Returns whether valid instances may be missing for lack of room.
-    #[doc(hidden)]
-    pub fn is_partial(&self) -> bool {
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) fn is_partial(&self) -> bool {
         self.view.live().is_some_and(|view| view.registered().is_partial())
     }
 
@@ -352,8 +352,8 @@ impl Pick {
     }
 
     /// Returns the instance without copying it.
-    #[doc(hidden)]
-    pub fn shared_instance(&self) -> Arc<Instance> {
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) fn shared_instance(&self) -> Arc<Instance> {
         self.instance.clone()
     }
 

@@ -27,7 +27,6 @@ pub(super) enum Detail {
 
 /// The number of instances in each state of health.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
-#[doc(hidden)]
 pub struct HealthCounts {
     pub up: usize,
     pub degraded: usize,
@@ -39,7 +38,6 @@ pub struct HealthCounts {
 
 impl HealthCounts {
     /// Counts one instance.
-    #[doc(hidden)]
     pub fn add(&mut self, health: Health) {
         match health {
             Health::Up => self.up += 1,
@@ -53,7 +51,6 @@ impl HealthCounts {
 
 /// A service with the number, the health, the versions and the zones of its instances.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-#[doc(hidden)]
 pub struct ServiceSummary {
     pub namespace: String,
     pub name: String,
@@ -109,8 +106,8 @@ impl Summaries {
 
 impl Registry {
     /// Returns a summary of each service that has an instance, sorted by name.
-    #[doc(hidden)]
-    pub async fn summaries(&self) -> Result<Vec<ServiceSummary>> {
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) async fn summaries(&self) -> Result<Vec<ServiceSummary>> {
         self.summarize(Detail::All).await
     }
 
@@ -180,8 +177,8 @@ impl Client {
     /// Returns the summaries of all namespaces except those of frameworks, sorted by namespace and name.
     ///
     /// Fails if the summaries exceed the limit of a view.
-    #[doc(hidden)]
-    pub async fn service_summaries(&self) -> Result<Vec<ServiceSummary>> {
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) async fn service_summaries(&self) -> Result<Vec<ServiceSummary>> {
         let bytes_max = self.view_bytes_max()?;
         let mut bytes = 0;
         let mut all = Vec::new();

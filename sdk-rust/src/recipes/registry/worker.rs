@@ -13,7 +13,6 @@ use crate::os;
 ///
 /// It is stored as the string `<id> <lease> <pid>@<pid namespace> <health> [<reason>]`. An object for each worker would
 /// exceed the limits within which readers parse a record.
-#[doc(hidden)]
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Worker {
     /// Random, and the same in all sessions of a registration.

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::SystemTime;
 
-use folkmoot_client::recipes::registry::{Health, Instance, spellings};
+use folkmoot_client::recipes::registry::{Health, Instance};
+use folkmoot_client::unstable::registry::spellings;
 
 use super::View;
 use super::checkpoint::Checkpoint;

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
-use folkmoot_client::recipes::registry::ServiceView;
-use folkmoot_client::recipes::registry::spellings::{SPELLINGS_MAX, Spellings};
+use folkmoot_client::unstable::registry::ServiceView;
+use folkmoot_client::unstable::registry::spellings::{SPELLINGS_MAX, Spellings};
 use folkmoot_client::{Client, Keys};
 use futures_util::future::select_all;
 use tokio::sync::SemaphorePermit;

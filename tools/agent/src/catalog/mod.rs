@@ -18,7 +18,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant, SystemTime};
 
 use bytes::Bytes;
-use folkmoot_client::recipes::registry::{Health, Instance, Layout};
+use folkmoot_client::recipes::registry::{Health, Instance};
+use folkmoot_client::unstable::registry::Layout;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;

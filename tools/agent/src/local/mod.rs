@@ -14,7 +14,8 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use folkmoot_client::recipes::registry::{Health, Instance, REASON_INTERVAL, RegistrationGroup};
+use folkmoot_client::recipes::registry::{Health, Instance};
+use folkmoot_client::unstable::registry::{REASON_INTERVAL, RegistrationGroup};
 use folkmoot_client::{Client, ErrorKind};
 use futures_util::FutureExt as _;
 use parking_lot::Mutex;
@@ -104,7 +105,7 @@ impl LocalServices {
         };
         let group = (!namespace.layout.is_of_framework()).then(|| open(&namespace)).transpose()?;
         let node_group = namespace.nodes.as_ref().map(open).transpose()?;
-        let name = config.node.clone().unwrap_or_else(folkmoot_client::host);
+        let name = config.node.clone().unwrap_or_else(folkmoot_client::unstable::host);
         let node = Node::new(name, address.unwrap_or_default(), config.node_meta());
 
         Ok(Arc::new(Self {

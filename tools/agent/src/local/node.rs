@@ -5,9 +5,8 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use folkmoot_client::recipes::registry::{
-    CheckStatus, Health, HostMaintenance, Instance, MaintenanceRequest,
-};
+use folkmoot_client::recipes::registry::{CheckStatus, Health, Instance};
+use folkmoot_client::unstable::registry::{HostMaintenance, MaintenanceRequest};
 use folkmoot_client::{Client, ErrorKind};
 use tokio::sync::broadcast;
 use tokio::time::{sleep, timeout};

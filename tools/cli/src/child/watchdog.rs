@@ -15,7 +15,7 @@ use std::os::unix::process::CommandExt as _;
 use std::process::{Child, ChildStdin, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use folkmoot_client::recipes::decode::{ElectionRecord, recorded_recipe};
+use folkmoot_client::unstable::decode::{ElectionRecord, recorded_recipe};
 use folkmoot_client::{Client, Compare, Is, Put, RecipeKind, Session};
 use rustix::io::{Errno, FdFlags, fcntl_setfd};
 use rustix::process::{Pid, WaitOptions, getpid, wait};

@@ -5,9 +5,8 @@ use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use folkmoot_client::{
-    Candidate, Client, ErrorKind, Get, GetResponse, KeyValue, Leader, LeaderEvent, LeaderRun, Leadership,
-};
+use folkmoot_client::unstable::{Candidate, LeaderRun};
+use folkmoot_client::{Client, ErrorKind, Get, GetResponse, KeyValue, Leader, LeaderEvent, Leadership};
 use futures_util::FutureExt as _;
 
 use super::leader_check::LeaderCheckArgs;

@@ -4,7 +4,8 @@ use std::ffi::OsString;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
-use folkmoot_client::{Claim, Claims, JobOptions, MissedTicks, Session};
+use folkmoot_client::unstable::{Claim, Claims};
+use folkmoot_client::{JobOptions, MissedTicks, Session};
 use futures_util::FutureExt as _;
 
 use super::job::rfc_3339;

@@ -1,7 +1,7 @@
 //! Everything that carries one instance id: `instance`.
 
 use clap::{Args, Subcommand};
-use folkmoot_client::recipes::decode::Process;
+use folkmoot_client::unstable::decode::Process;
 use folkmoot_oncall::Scope;
 use folkmoot_oncall::instance::{Activity, Holding, Reader, Registration};
 use serde_json::json;

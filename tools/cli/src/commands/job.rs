@@ -1,9 +1,11 @@
 //! The operator's view of scheduled jobs: `job`.
 
 use clap::{Args, Subcommand};
-use folkmoot_client::{Client, ErrorKind, JobRun, JobStatus, RecipeKind, RunState, ticks_after};
+use folkmoot_client::{Client, ErrorKind, JobRun, RecipeKind, RunState, ticks_after};
+use folkmoot_client::unstable::jobs::JobStatus;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
+use folkmoot_admin::jobs;
 
 use super::catalog::recipe_names;
 use crate::context::Context;
@@ -113,21 +115,21 @@ impl JobArgs {
             JobCommand::Runs(Named { name }) => print_runs(context, &store.await?, name).await,
             JobCommand::Run(RunArgs { name, tick }) => {
                 match tick {
-                    Some(tick_ms) => store.await?.request_tick(name, *tick_ms).await?,
-                    None => store.await?.request_run(name).await?,
+                    Some(tick_ms) => jobs::request_tick(&store.await?, name, *tick_ms).await?,
+                    None => jobs::request_run(&store.await?, name).await?,
                 }
                 print_change(name, "requested")
             }
             JobCommand::Pause(Named { name }) => {
-                store.await?.pause_job(name).await?;
+                jobs::pause(&store.await?, name).await?;
                 print_change(name, "paused")
             }
             JobCommand::Resume(Named { name }) => {
-                store.await?.resume_job(name).await?;
+                jobs::resume(&store.await?, name).await?;
                 print_change(name, "resumed")
             }
             JobCommand::Delete(Named { name }) => {
-                store.await?.delete_job(name).await?;
+                jobs::delete(&store.await?, name).await?;
                 print_change(name, "deleted")
             }
         }

@@ -5,7 +5,7 @@ use std::io::{self, IsTerminal as _};
 use std::os::unix::ffi::OsStrExt as _;
 
 use clap::{Args, ValueEnum};
-use folkmoot_client::kv::{GetOptions, PutOptions};
+use folkmoot_client::unstable::{GetOptions, PutOptions};
 use folkmoot_client::{Delete, Get, Keys, Put, SortBy as SortField};
 use rustix::fs::FileType;
 

@@ -5,8 +5,8 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::time::Duration;
 
 use clap::Args;
-use folkmoot_client::embedding::Acceptance;
-use folkmoot_client::{Client, Error, Get, GetResponse, Guard, LockMode, Session, SessionBuilder};
+use folkmoot_client::unstable::{Acceptance, LockMode};
+use folkmoot_client::{Client, Error, Get, GetResponse, Guard, Session, SessionBuilder};
 
 use crate::child::{ChildArgs, Running};
 use crate::context::Context;

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use folkmoot_client::mirror::{Copied, Mirror, MirrorOptions};
+use folkmoot_admin::mirror::{Copied, Mirror, MirrorOptions};
 use folkmoot_client::{Client, Keys};
 use serde_json::json as value;
 use tokio::sync::Mutex;

@@ -1,7 +1,7 @@
 //! `role permit`: grants the permissions that recipes need. `docs/guides/permissions.md` lists them.
 
 use clap::{ArgGroup, Args};
-use folkmoot_client::permissions::{self, RecipePermission};
+use folkmoot_admin::permissions::{self, RecipePermission};
 
 use super::role::print_change;
 use crate::context::Context;

@@ -4,14 +4,10 @@ use std::os::unix::ffi::OsStrExt as _;
 
 use bytes::Bytes;
 use clap::{Args, Subcommand, ValueEnum};
-use folkmoot_client::permissions::stored_range;
 use folkmoot_client::{Client, Keys};
 use folkmoot_proto::authpb::Permission;
 use folkmoot_proto::authpb::permission::Type;
-use folkmoot_proto::etcdserverpb::{
-    AuthRoleAddRequest, AuthRoleDeleteRequest, AuthRoleGetRequest, AuthRoleGetResponse,
-    AuthRoleGrantPermissionRequest, AuthRoleListRequest, AuthRoleRevokePermissionRequest, ResponseHeader,
-};
+use folkmoot_proto::etcdserverpb::{AuthRoleAddRequest, AuthRoleDeleteRequest, AuthRoleGetRequest, AuthRoleGetResponse, AuthRoleGrantPermissionRequest, AuthRoleListRequest, AuthRoleRevokePermissionRequest, ResponseHeader};
 
 use super::kv::{AllKeysArgs, IntervalArgs};
 use super::permit::PermitArgs;
@@ -275,7 +271,7 @@ pub fn print_change(context: &Context, text: impl AsRef<[u8]>, header: Option<Re
 
 /// Returns the range of a permission, within the environment of `store`.
 fn range(store: &Client, keys: &Keys) -> (Bytes, Bytes) {
-    let (key, range_end) = stored_range(store, keys);
+    let (key, range_end) = store.stored_range(keys);
     // The store rejects an empty key in a permission. Use `\0`, the smallest valid key, instead.
     let key = if key.is_empty() { Bytes::from_static(ZERO) } else { key };
     (key, range_end)

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
-use folkmoot_client::service_access::{Credentials, Existing, Purpose, ServiceAccess};
+use folkmoot_admin::service_access::{Credentials, Existing, Purpose, ServiceAccess};
 use folkmoot_text::shell_word;
 use serde_json::json;
 

@@ -11,7 +11,7 @@ use std::time::{Duration, SystemTime};
 
 use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
-use folkmoot_client::embedding::PasswordSource;
+use folkmoot_client::unstable::PasswordSource;
 use folkmoot_client::{Error, ErrorKind};
 use folkmoot_oidc::{Provider, Tokens};
 use folkmoot_proto::folkmootpb::Issuer;

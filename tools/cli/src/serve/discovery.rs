@@ -7,8 +7,8 @@ use std::future;
 use std::time::Duration;
 
 use folkmoot_client::Client;
-use folkmoot_client::discovery::{Newcomer, Step};
-use folkmoot_client::srv_discovery::{LocalMember, Peers, Records, Target};
+use folkmoot_admin::discovery::{Newcomer, Step};
+use folkmoot_admin::srv_discovery::{LocalMember, Peers, Records, Target};
 use folkmoot_server::DataDir;
 use folkmoot_server::config::{Config, Discovery, ServiceUrl, Settings};
 

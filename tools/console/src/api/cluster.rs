@@ -45,7 +45,7 @@ async fn reach(caller: &Caller, endpoint: &str) -> Result<Reached> {
     // If that attempt succeeds, the wait for the status continues.
     let probe = async {
         tokio::time::sleep(PROBE_AFTER).await;
-        folkmoot_client::dial(&endpoint, caller.tls(&endpoint), CONNECT_TIMEOUT).await
+        folkmoot_client::unstable::dial(&endpoint, caller.tls(&endpoint), CONNECT_TIMEOUT).await
     };
     let status = tokio::select! {
         status = messages.status_with_real_version(&endpoint) => status?,

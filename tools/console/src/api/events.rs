@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use folkmoot_client::recipes::decode::Process;
+use folkmoot_client::unstable::decode::Process;
 use folkmoot_oncall::timeline::{self, Event, Query};
 use serde::{Deserialize, Serialize};
 

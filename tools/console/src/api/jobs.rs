@@ -1,8 +1,10 @@
 //! Scheduled jobs and their runs.
 
-use folkmoot_client::{JobStatus, RecipeKind, ticks_after};
+use folkmoot_client::unstable::jobs::JobStatus;
+use folkmoot_client::{RecipeKind, ticks_after};
 use serde::Deserialize;
 use serde_json::{Value, json};
+use folkmoot_admin::jobs;
 
 use super::states::{Filter, Names, States};
 use super::{now_ms, short};
@@ -72,10 +74,10 @@ enum Action {
 pub async fn change(caller: &Caller, Change { name, action }: Change) -> Result<()> {
     let store = caller.store()?;
     match action {
-        Action::Run => store.request_run(&name).await?,
-        Action::Pause => store.pause_job(&name).await?,
-        Action::Resume => store.resume_job(&name).await?,
-        Action::Delete => store.delete_job(&name).await?,
+        Action::Run => jobs::request_run(&store, &name).await?,
+        Action::Pause => jobs::pause(&store, &name).await?,
+        Action::Resume => jobs::resume(&store, &name).await?,
+        Action::Delete => jobs::delete(&store, &name).await?,
     }
     Ok(())
 }

@@ -5,9 +5,7 @@ use std::time::{Duration, Instant};
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use folkmoot_client::{
-    Client, Compare, Delete, ErrorKind, Get, Is, KeyValue, KeyVersion, Op, Put, embedding,
-};
+use folkmoot_client::{Client, Compare, Delete, ErrorKind, Get, Is, KeyValue, KeyVersion, Op, Put, unstable};
 use memchr::memmem::Finder;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -46,7 +44,7 @@ pub async fn changed(caller: &Caller, Changed { prefix, after, readable }: Chang
     if ranges.is_empty() || ranges.len() > WATCHES_MAX {
         return Err(Error::invalid("prefix has no readable range or too many, poll instead"));
     }
-    Ok(embedding::changed(&caller.store()?, &ranges, after, WAIT).await?)
+    Ok(unstable::changed(&caller.store()?, &ranges, after, WAIT).await?)
 }
 
 #[derive(Deserialize)]

@@ -22,7 +22,7 @@ pub mod worker;
 use std::time::{Duration, SystemTime};
 
 use folkmoot_client::ErrorKind;
-use folkmoot_client::embedding::limit_reads;
+use folkmoot_client::unstable::limit_reads;
 use futures_util::TryStreamExt as _;
 use http::{HeaderValue, Response, header};
 use http_body_util::StreamBody;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use folkmoot_client::CATALOG_PREFIX;
+use folkmoot_client::unstable::CATALOG_PREFIX;
 use folkmoot_oncall::problems::{Coverage, Problem, ProblemKind, Severity, StoreScan, merge, with_cluster};
 use folkmoot_oncall::{Scope, Subject, notes};
 use serde::{Deserialize, Serialize};

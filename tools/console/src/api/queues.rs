@@ -2,8 +2,9 @@
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use folkmoot_client::embedding::{is_over_limit, limit_reads};
-use folkmoot_client::{ErrorKind, MessageState, MessageStatus, QueueStatus, RecipeKind};
+use folkmoot_client::unstable::{is_over_limit, limit_reads};
+use folkmoot_client::{ErrorKind, RecipeKind};
+use folkmoot_admin::queues::{self, MessageState, MessageStatus, QueueStatus};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -26,7 +27,7 @@ fn counts(QueueStatus { messages, held, retrying, dead }: QueueStatus) -> Value 
 /// Returns the queues, each with its message counts.
 pub async fn list(caller: &Caller, filter: Filter) -> Result<States> {
     let store = &caller.store()?;
-    let read = |name: String| async move { store.queue_status(&name).await.map(counts) };
+    let read = |name: String| async move { queues::status(&store, &name).await.map(counts) };
     Names::of_recipes(store, &filter, RecipeKind::Queue).await?.states(read).await
 }
 
@@ -54,13 +55,13 @@ pub struct Get {
 /// Returns a queue's message counts, and its oldest dead letters and messages, up to the read limit of one call.
 pub async fn get(caller: &Caller, Get { name }: Get) -> Result<Value> {
     let store = caller.store()?;
-    let status = store.queue_status(&name).await?;
-    let mut ids = store.dead_letter_ids(&name, MESSAGES_MAX).await?;
-    ids.extend(store.message_ids(&name, MESSAGES_MAX).await?);
+    let status = queues::status(&store, &name).await?;
+    let mut ids = queues::dead_letter_ids(&store, &name, MESSAGES_MAX).await?;
+    ids.extend(queues::message_ids(&store, &name, MESSAGES_MAX).await?);
 
     let mut oldest = Vec::new();
     for id in ids {
-        match store.message_status(&name, &id).await {
+        match queues::message_status(&store, &name, &id).await {
             Ok(message) => oldest.push(describe(&name, &id, &message)),
             // A receiver has acknowledged it meanwhile.
             Err(error) if error.kind() == ErrorKind::NotFound => {}
@@ -81,7 +82,7 @@ pub struct Message {
 
 /// Returns a whole message, with its value in Base64. One that looks like a secret has no value unless `reveal` is set.
 pub async fn message(caller: &Caller, Message { name, id, reveal }: Message) -> Result<Value> {
-    let message = caller.store()?.message_status(&name, &id.0).await?;
+    let message = queues::message_status(&caller.store()?, &name, &id.0).await?;
     let is_shown = reveal || !is_secret(name.as_bytes(), &message.value);
     let mut document = describe(&name, &id.0, &message);
     document["value"] = json!(is_shown.then(|| BASE64_STANDARD.encode(&message.value)));
@@ -113,8 +114,8 @@ pub async fn change(caller: &Caller, Change { name, action, ids }: Change) -> Re
     for (changed, Key(id)) in ids.into_iter().enumerate() {
         // Only one message is in memory at a time, so each gets the whole limit.
         let result = match action {
-            Action::Retry => limit_reads(READ_BYTES_MAX, store.retry_message(&name, &id)).await,
-            Action::Delete => limit_reads(READ_BYTES_MAX, store.delete_message(&name, &id)).await,
+            Action::Retry => limit_reads(READ_BYTES_MAX, queues::retry_message(&store, &name, &id)).await,
+            Action::Delete => limit_reads(READ_BYTES_MAX, queues::delete_message(&store, &name, &id)).await,
         };
         if let Err(error) = result {
             let message = format!("{}; changed={changed} selected={selected}", error.message());

@@ -1,8 +1,8 @@
 //! Lists of jobs, queues and configurations: the first names that match a filter, each with its state.
 
-use folkmoot_client::embedding::{is_over_limit, limit_reads};
-use folkmoot_client::recipes::decode::recorded_recipe;
-use folkmoot_client::{CATALOG_PREFIX, Client, ErrorKind, RecipeKind};
+use folkmoot_client::unstable::{is_over_limit, limit_reads, CATALOG_PREFIX};
+use folkmoot_client::unstable::decode::recorded_recipe;
+use folkmoot_client::{Client, ErrorKind, RecipeKind};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;

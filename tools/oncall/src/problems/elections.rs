@@ -7,8 +7,10 @@
 
 use std::collections::BTreeMap;
 
-use folkmoot_client::recipes::decode::Process;
-use folkmoot_client::{CATALOG_PREFIX, Get, KeyChange, Keys, RecipeKind, Result};
+use folkmoot_client::unstable::decode::Process;
+use folkmoot_client::unstable::{CATALOG_PREFIX, KeyChange};
+use folkmoot_client::{Get, Keys, RecipeKind, Result};
+use folkmoot_admin::history::{self, Deletions};
 
 use super::leaders::Leaders;
 use super::tracked::Departure;
@@ -83,7 +85,7 @@ impl Elections {
         let Some(first) = ranges.first() else { return Ok(()) };
         let from_revision = match self.next_revision {
             Some(revision) => revision,
-            None => round.client.revision_since(first, round.now_ms - millis(CRASH_MEMORY)).await?,
+            None => history::revision_since(&round.client, first, round.now_ms - millis(CRASH_MEMORY)).await?,
         };
 
         for keys in &ranges {
@@ -212,22 +214,17 @@ async fn for_each_deletion(
     from_revision: i64,
     mut visit: impl FnMut(&KeyChange),
 ) -> Result<()> {
-    // The notes and the other records of a recipe share its folder.
-    let newest_per_folder = false;
-    let mut resume = None;
-    loop {
-        let page = round.client.deletions(keys, from_revision, newest_per_folder, resume).await?;
-        page.deletions.iter().for_each(&mut visit);
-        resume = page.resume;
-        if resume.is_none() {
-            return Ok(());
-        }
+    // The notes and the other records of a recipe share its folder, so the newest one isn't enough.
+    let mut pages = Deletions::new(round.client, keys, from_revision);
+    while let Some(deletions) = pages.next().await? {
+        deletions.iter().for_each(&mut visit);
     }
+    Ok(())
 }
 
 #[cfg(test)]
 mod tests {
-    use folkmoot_client::RevisionMeta;
+    use folkmoot_client::unstable::RevisionMeta;
 
     use super::*;
 

@@ -1,8 +1,8 @@
 //! The index of recipes, with the notes of operators.
 
-use folkmoot_client::kv::GetOptions;
-use folkmoot_client::recipes::decode::{Process, recorded_recipe, stalled_since_ms};
-use folkmoot_client::{CATALOG_PREFIX, Client, Error, ErrorKind, Get, Keys, Pages, RecipeKind, Result};
+use folkmoot_client::unstable::{GetOptions, CATALOG_PREFIX, Pages};
+use folkmoot_client::unstable::decode::{Process, recorded_recipe, stalled_since_ms};
+use folkmoot_client::{Client, Error, ErrorKind, Get, Keys, RecipeKind, Result};
 
 use super::open::OpenProblems;
 use super::{Problem, ProblemKind, has_lasted};

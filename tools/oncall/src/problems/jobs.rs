@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use folkmoot_client::recipes::decode::Process;
-use folkmoot_client::recipes::state::{FailureStreak, JobState, OverrunStreak, Ticks};
+use folkmoot_client::unstable::decode::Process;
+use folkmoot_client::unstable::state::{FailureStreak, JobState, OverrunStreak, Ticks};
 use folkmoot_client::{Client, Keys, RecipeKind, Result};
 
 use super::tracked::{Departure, Entry, Stopwatch, Tracked, has_elapsed, recorded, run_lookups, time_of};
@@ -323,7 +323,7 @@ fn evaluate(
 
 #[cfg(test)]
 mod tests {
-    use folkmoot_client::recipes::state::KeyAt;
+    use folkmoot_client::unstable::state::KeyAt;
     use folkmoot_client::{JobRun, RunState};
     use futures_util::FutureExt as _;
     use proptest::prelude::*;

@@ -4,8 +4,8 @@
 
 use std::time::Duration;
 
-use folkmoot_client::recipes::decode::Process;
-use folkmoot_client::recipes::state::{Admission, LockState};
+use folkmoot_client::unstable::decode::Process;
+use folkmoot_client::unstable::state::{Admission, LockState};
 use folkmoot_client::{RecipeKind, Result};
 
 use super::tracked::{Entry, Stopwatch, Tracked, counted, has_elapsed, recorded, run_lookups, time_of};

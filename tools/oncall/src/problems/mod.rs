@@ -13,7 +13,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use folkmoot_client::{CATALOG_PREFIX, Client, Error, ErrorKind, Get, Keys, RecipeKind, Result};
+use folkmoot_client::unstable::CATALOG_PREFIX;
+use folkmoot_client::{Client, Error, ErrorKind, Get, Keys, RecipeKind, Result};
 use jiff::Timestamp;
 use tokio::time::Instant;
 

@@ -6,7 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use folkmoot_client::{CATALOG_PREFIX, Client, Get, KeyValue, Keys, Result};
+use folkmoot_client::unstable::CATALOG_PREFIX;
+use folkmoot_client::{Client, Get, KeyValue, Keys, Result};
 use serde::{Deserialize, Serialize};
 
 use super::horizon::can_lose_start;

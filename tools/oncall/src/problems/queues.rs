@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use folkmoot_client::recipes::decode::Process;
-use folkmoot_client::recipes::state::{KeyAt, QueueState};
-use folkmoot_client::{Client, ErrorKind, MessageStatus, RecipeKind, Result};
+use folkmoot_client::unstable::decode::Process;
+use folkmoot_client::unstable::state::{KeyAt, QueueState};
+use folkmoot_client::{Client, ErrorKind, RecipeKind, Result};
+use folkmoot_admin::queues::{self, MessageStatus};
 use serde_json::Value;
 
 use super::tracked::{Entry, Stopwatch, Tracked, counted, has_elapsed, recorded, run_lookups, time_of};
@@ -129,7 +130,7 @@ async fn read_deliveries(
     }
 
     let since_ms = time_of(client, arrival).await?;
-    match client.message_status(name, id).await {
+    match queues::message_status(&client, name, id).await {
         Ok(message) => Ok(Deliveries {
             since_ms: since_ms.or(message.since_ms),
             attempts: message.attempts,
@@ -259,7 +260,7 @@ fn evaluate_dead(
 
 #[cfg(test)]
 mod tests {
-    use folkmoot_client::MessageState;
+    use folkmoot_admin::queues::MessageState;
     use proptest::prelude::*;
 
     use super::*;

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::time::Duration;
 
-use folkmoot_client::embedding::limit_reads;
-use folkmoot_client::recipes::state::{ConfigState, ReleaseFailure};
-use folkmoot_client::{Client, Get, KeyChange, Keys, Result};
+use folkmoot_client::unstable::{limit_reads, KeyChange, Pages};
+use folkmoot_client::unstable::state::{ConfigState, ReleaseFailure};
+use folkmoot_client::{Client, Get, Keys, Result};
 use folkmoot_diagnosis::Remedy;
 
 use super::roles::Roles;
@@ -20,8 +20,7 @@ use crate::subject::{Subject, SubjectKind};
 
 const CONFIG_PREFIX: &str = "config/";
 /// Keys in one page of the list of namespaces, its most bytes, and the most pages.
-const PAGE_KEYS: i64 = 256;
-const PAGE_BYTES_MAX: usize = 8 << 20;
+const PAGE_KEYS: usize = 256;
 const PAGES_MAX: usize = SUBJECTS_MAX;
 /// A longer folder is no namespace.
 const NAME_BYTES_MAX: usize = 1024;
@@ -126,11 +125,9 @@ fn folder_of(key: &[u8]) -> Option<&[u8]> {
 
 /// Adds the namespaces with a key in `keys`. Each page begins behind the last namespace of the previous one.
 async fn add_namespaces(round: &Round<'_>, keys: Keys, names: &mut BTreeSet<String>) -> Result<()> {
-    let (_, end) = keys.bounds();
-    let mut rest = keys;
+    let mut pages = Pages::of_keys(round.client, keys, 0, PAGE_KEYS);
     for _ in 0..PAGES_MAX {
-        let get = Get::new(rest).keys_only().limit(PAGE_KEYS);
-        let page = limit_reads(PAGE_BYTES_MAX, round.client.get(get)).await?;
+        let Some(page) = pages.next().await? else { break };
 
         for name in page.kvs.iter().filter_map(|kv| std::str::from_utf8(folder_of(&kv.key)?).ok()) {
             let is_valid = !name.is_empty() && !name.starts_with('.') && name.len() <= NAME_BYTES_MAX;
@@ -140,20 +137,13 @@ async fn add_namespaces(round: &Round<'_>, keys: Keys, names: &mut BTreeSet<Stri
         }
 
         // One name beyond the limit makes the cache report that limit.
-        if !page.more || names.len() > SUBJECTS_MAX {
+        if names.len() > SUBJECTS_MAX {
             break;
         }
-
-        let Some(last) = page.kvs.last() else { break };
-        let next = match folder_of(&last.key) {
-            // `0` is the byte after `/`, so this key lies behind the whole folder.
-            Some(folder) => [CONFIG_PREFIX.as_bytes(), folder, b"0"].concat(),
-            None => [&last.key[..], b"\0"].concat(),
-        };
-        if next[..] >= end[..] {
-            break;
+        if let Some(folder) = page.kvs.last().and_then(|last| folder_of(&last.key)) {
+            pages.skip_prefix(&[CONFIG_PREFIX.as_bytes(), folder, b"/"].concat());
         }
-        rest = Keys::range((Bound::Included(next), Bound::Excluded(end.to_vec())));
+        pages.unpin();
     }
     Ok(())
 }
@@ -300,8 +290,9 @@ fn unbound_secrets(subject: &Subject, config: &ConfigState) -> Problem {
 
 #[cfg(test)]
 mod tests {
-    use folkmoot_client::recipes::state::RecipeState as _;
-    use folkmoot_client::{GetResponse, KeyValue, RevisionMeta};
+    use folkmoot_client::unstable::state::RecipeState as _;
+    use folkmoot_client::{GetResponse, KeyValue};
+    use folkmoot_client::unstable::RevisionMeta;
 
     use super::ProblemKind::{ReadersLag, ReleaseRejected, RolloutForgotten};
     use super::*;

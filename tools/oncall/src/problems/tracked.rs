@@ -7,11 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use folkmoot_client::embedding::limit_reads;
-use folkmoot_client::recipes::state::{KeyAt, RecipeState};
-use folkmoot_client::{ChangeCursor, Client, Error, ErrorKind, KeyChange, Keys, RecipeKind, Result, Txn};
+use folkmoot_client::unstable::{limit_reads, ChangeCursor, KeyChange};
+use folkmoot_client::unstable::state::{KeyAt, RecipeState};
+use folkmoot_client::{Client, Error, ErrorKind, Keys, RecipeKind, Result, Txn};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use folkmoot_admin::history::{self, Deletions};
 
 use super::{Problem, ProblemKind, Round, is_outage};
 use crate::subject::{Subject, SubjectKind};
@@ -321,17 +322,12 @@ pub(super) async fn visit_deletions(
     only_newest: bool,
     mut visit: impl FnMut(KeyChange),
 ) -> Result<()> {
-    let mut resume = None;
+    let mut pages = Deletions::new(client, &keys, from_revision).newest_per_folder(only_newest);
     for _ in 0..PAGES_MAX {
-        let page = match client.deletions(&keys, from_revision, only_newest, resume).await {
-            Err(error) if error.is_unsupported_by_store() => break,
-            page => page?,
-        };
-        page.deletions.into_iter().for_each(&mut visit);
-
-        resume = page.resume;
-        if resume.is_none() {
-            break;
+        match pages.next().await {
+            Ok(Some(deletions)) => deletions.into_iter().for_each(&mut visit),
+            Err(error) if !error.is_unsupported_by_store() => return Err(error),
+            _ => break,
         }
     }
     Ok(())
@@ -369,7 +365,7 @@ impl Departure {
 /// Returns the time of a change; `None` without one, and on etcd.
 pub(super) async fn time_of(client: &Client, change: Option<&KeyAt>) -> Result<Option<i64>> {
     let Some(change) = change else { return Ok(None) };
-    Ok(client.revision_meta(&change.key, change.revision).await?.and_then(|meta| meta.time_ms))
+    Ok(history::revision_meta(&client, &change.key, change.revision).await?.and_then(|meta| meta.time_ms))
 }
 
 /// Measures for how long a scan has seen the same condition. It stands in for times that the store does not have.

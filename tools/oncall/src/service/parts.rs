@@ -5,12 +5,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use folkmoot_client::kv::GetOptions;
-use folkmoot_client::recipes::decode::{ElectionRecord, Process, declared_by, recorded_recipe};
-use folkmoot_client::recipes::registry::{self, HealthCounts, Instance, Record};
-use folkmoot_client::{CATALOG_PREFIX, Client, KeyValue, RecipeKind, Result};
+use folkmoot_client::unstable::{GetOptions, CATALOG_PREFIX};
+use folkmoot_client::unstable::decode::{ElectionRecord, Process, declared_by, recorded_recipe};
+use folkmoot_client::unstable::registry::{self, HealthCounts, Record};
+use folkmoot_client::recipes::registry::Instance;
+use folkmoot_client::{Client, KeyValue, RecipeKind, Result};
 use futures_util::{StreamExt as _, stream};
 use tokio::time::Instant;
+use folkmoot_admin::history::Deletions;
 
 use crate::scope::Scope;
 use crate::search::{NAMES_MAX, attempt, for_each_key, keys_only, namespaces_with_readers, push_within};
@@ -247,19 +249,12 @@ impl Search<'_> {
 
         for keys in self.scope.within(CATALOG_PREFIX) {
             let from_revision = 0;
-            let newest_per_folder = false;
-            let mut resume = None;
-            loop {
-                let page = match self.client.deletions(&keys, from_revision, newest_per_folder, resume).await
-                {
-                    Err(error) if error.is_unsupported_by_store() => return Ok(found),
-                    page => page?,
-                };
-                page.deletions.iter().for_each(|deletion| add(&deletion.key, Some(deletion.revision)));
-                resume = page.resume;
-                if resume.is_none() {
-                    break;
-                }
+            let mut pages = Deletions::new(self.client, &keys, from_revision);
+            while let Some(deletions) = match pages.next().await {
+                Err(error) if error.is_unsupported_by_store() => return Ok(found),
+                page => page?,
+            } {
+                deletions.iter().for_each(|deletion| add(&deletion.key, Some(deletion.revision)));
             }
         }
         Ok(found)

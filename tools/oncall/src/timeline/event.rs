@@ -1,6 +1,6 @@
 //! One event of the timeline.
 
-use folkmoot_client::KeyChange;
+use folkmoot_client::unstable::KeyChange;
 use serde::{Serialize, Serializer};
 
 use crate::subject::{Subject, SubjectKind};

@@ -1,6 +1,6 @@
 //! The events of hosts. Performs no I/O.
 
-use folkmoot_client::KeyChange;
+use folkmoot_client::unstable::KeyChange;
 use folkmoot_client::recipes::registry::Health;
 
 use super::event::{Event, EventKind};

@@ -3,7 +3,8 @@
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
 
-use folkmoot_client::{Client, MemberEvent};
+use folkmoot_client::Client;
+use folkmoot_client::unstable::MemberEvent;
 use futures_util::future::join_all;
 
 use super::event::{Event, EventKind};

@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use folkmoot_client::recipes::decode::{DeadLetter, JobKey, candidate_key, stalled_since_ms};
-use folkmoot_client::{Client, Get, KeyChange, Keys, Result};
+use folkmoot_client::unstable::decode::{DeadLetter, JobKey, candidate_key, stalled_since_ms};
+use folkmoot_client::{Client, Get, Keys, Result};
+use folkmoot_client::unstable::{KeyChange, Pages};
 
 use super::event::{Event, EventKind};
 use super::lookups::{KeyAt, Lookups, read_candidates, read_leases};
@@ -16,7 +17,7 @@ use crate::subject::{Subject, SubjectKind};
 pub(super) const RECIPES_MAX: usize = 10_000;
 /// Total length of their names. A request has each name twice, and must stay below the store's limit.
 const NAMES_BYTES_MAX: usize = 512 << 10;
-const PAGE_KEYS: i64 = 1000;
+const PAGE_KEYS: usize = 1000;
 
 #[derive(Clone, Debug)]
 struct Leader {
@@ -42,11 +43,8 @@ impl Recipes {
         let mut recipes = Self::default();
         let mut records = Vec::new();
         for range in &selection.index {
-            let (_start, end) = range.bounds();
-            let mut rest = range.clone();
-            loop {
-                let page =
-                    client.get(Get::new(rest).at_revision(revision).keys_only().limit(PAGE_KEYS)).await?;
+            let mut pages = Pages::of_keys(client, range.clone(), revision, PAGE_KEYS);
+            while let Some(page) = pages.next().await? {
                 for kv in &page.kvs {
                     let Some(subject) = selection.recipe(&kv.key) else { continue };
                     if recipes.add(&subject) && subject.kind == SubjectKind::Election {
@@ -54,12 +52,9 @@ impl Recipes {
                     }
                 }
 
-                if !page.more || recipes.has_overflowed {
+                if recipes.has_overflowed {
                     break;
                 }
-                let Some(last) = page.kvs.last() else { break };
-                let after_last = Bytes::from([&last.key[..], b"\0"].concat());
-                rest = Keys::range(after_last..end.clone());
             }
         }
 

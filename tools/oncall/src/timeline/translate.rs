@@ -1,7 +1,7 @@
 //! Turns the changes of one revision into events. Performs no I/O.
 
-use folkmoot_client::KeyChange;
-use folkmoot_client::recipes::decode::{DeadLetter, JobKey};
+use folkmoot_client::unstable::KeyChange;
+use folkmoot_client::unstable::decode::{DeadLetter, JobKey};
 
 use super::event::{Event, EventKind};
 use super::lookups::Lookups;

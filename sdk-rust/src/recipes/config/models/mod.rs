@@ -6,7 +6,7 @@
 mod conversions;
 pub(super) mod model;
 pub(super) mod objections;
-pub(super) mod outline;
+pub(crate) mod outline;
 #[cfg(test)]
 mod tests;
 

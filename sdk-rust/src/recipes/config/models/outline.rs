@@ -19,7 +19,6 @@ const TEXT_CHARS_MAX: usize = 500;
 const SAFE_INTEGER_MAX: f64 = 9_007_199_254_740_991.0;
 
 /// The kind of control that edits a setting.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum SettingKind {

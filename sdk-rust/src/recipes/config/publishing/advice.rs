@@ -16,7 +16,6 @@ use crate::runtime;
 
 /// What a publication does about the objections of the readers' models. A refusal is of the kind
 /// [`Rejected`](ErrorKind::Rejected).
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ModelCheck {
     /// It doesn't ask them.

@@ -95,8 +95,8 @@ impl Publish {
     }
 
     /// Returns the results of both [`Publish::commit`] and [`Publish::release`].
-    #[doc(hidden)]
-    pub async fn revision_and_release(self) -> Result<(i64, Option<Release>)> {
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) async fn revision_and_release(self) -> Result<(i64, Option<Release>)> {
         let (revision, release) = self.run().await?;
         let Some(mut release) = release else { return Ok((revision, None)) };
 
@@ -111,8 +111,8 @@ impl Publish {
     }
 
     /// Fails if no rollback could take this publication back, because it changes the recipients.
-    #[doc(hidden)]
-    pub async fn check_revertible(&self) -> Result<()> {
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) async fn check_revertible(&self) -> Result<()> {
         if self.new_recipients().is_some() && self.changes_recipients(&self.config.snapshot().await?) {
             let why = "a rollback does not take back a change of the recipients, only wait for the readers";
             return Err(self.config.refusal(why));

@@ -32,8 +32,8 @@ pub struct CopyPlan {
 impl Config {
     /// Plans a release with the items and the schema of `source`, and the encrypted secrets of this namespace. Writes
     /// nothing.
-    #[doc(hidden)]
-    pub async fn copy_from(&self, source: &Config, options: CopyOptions) -> Result<CopyPlan> {
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) async fn copy_from(&self, source: &Config, options: CopyOptions) -> Result<CopyPlan> {
         if source.namespace == self.namespace && source.client.keys() == self.client.keys() {
             let why = "source and destination are the same, name another namespace or environment";
             return Err(self.refusal(why).with_kind(ErrorKind::InvalidArgument));

@@ -3,14 +3,14 @@
 //! A wait succeeds only on confirmations. A full quota never deletes the running release, the stable one or the target
 //! of a rollback.
 
-pub(super) mod advice;
+pub(crate) mod advice;
 mod arguments;
 mod commit;
-pub(super) mod copy;
+pub(crate) mod copy;
 mod plan;
 mod prepare;
 pub(super) mod preview;
-pub(super) mod publish;
+pub(crate) mod publish;
 pub(super) mod purge;
 mod recipients;
 mod removal;

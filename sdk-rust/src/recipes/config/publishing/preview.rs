@@ -42,8 +42,8 @@ impl Publish {
 
     /// Like [`Publish::review`], as if no rollout were running. So it compares with the items of all readers. A
     /// final line break is no difference, unless readers receive it.
-    #[doc(hidden)]
-    pub async fn compare(&self, show_secrets: bool) -> Result<Preview> {
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) async fn compare(&self, show_secrets: bool) -> Result<Preview> {
         let mut snapshot = self.config.snapshot().await?;
         snapshot.head.rollout = None;
         snapshot.staged.clear();

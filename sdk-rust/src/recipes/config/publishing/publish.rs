@@ -17,7 +17,6 @@ use crate::recipes::config::secrets::masking::Secrets;
 use crate::recipes::config::secrets::schema;
 
 /// Options of a publication as one record, for language bindings. [`Publish`] describes them.
-#[doc(hidden)]
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[cfg_attr(feature = "uniffi", derive(uniffi::Record))]
 pub struct PublishOptions {
@@ -120,8 +119,8 @@ impl Config {
 
 impl Publish {
     /// Replaces all options.
-    #[doc(hidden)]
-    pub fn options(mut self, options: PublishOptions) -> Self {
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) fn options(mut self, options: PublishOptions) -> Self {
         self.options = options;
         self
     }
@@ -199,8 +198,8 @@ impl Publish {
     }
 
     /// Asks the models of the running readers about a change of items. They never hold up a rollback.
-    #[doc(hidden)]
-    pub fn model_check(mut self, check: ModelCheck) -> Self {
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) fn model_check(mut self, check: ModelCheck) -> Self {
         self.model_check = check;
         self
     }

@@ -30,8 +30,8 @@ impl Config {
     }
 
     /// Makes readers deliver ciphertexts, and makes publications fail that would encrypt or decrypt a secret.
-    #[doc(hidden)]
-    pub fn ciphertext_only(mut self) -> Self {
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) fn ciphertext_only(mut self) -> Self {
         self.keys.is_ciphertext_only = true;
         self
     }
@@ -55,8 +55,8 @@ impl Config {
     }
 
     /// Like [`Config::encrypt`], for the value of a ciphertext that `source` stores. Needs the key file of `source`.
-    #[doc(hidden)]
-    pub async fn encrypt_copy(&self, source: &Config, ciphertext: String) -> Result<String> {
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) async fn encrypt_copy(&self, source: &Config, ciphertext: String) -> Result<String> {
         if !is_ciphertext(&ciphertext) {
             return Err(source.refusal("value is not an encrypted secret, pass the path of a single one"));
         }

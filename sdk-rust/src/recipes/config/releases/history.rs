@@ -275,8 +275,8 @@ impl Config {
     }
 
     /// Returns the first `count` releases of [`Config::history`]. The author of each costs a request.
-    #[doc(hidden)]
-    pub async fn newest_releases(&self, count: usize) -> Result<Vec<Release>> {
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) async fn newest_releases(&self, count: usize) -> Result<Vec<Release>> {
         let snapshot = self.snapshot().await?;
         let Snapshot { ledger, outside, .. } = &snapshot;
         let numbers = ledger.0.keys().rev().filter(|number| snapshot.is_kept(**number)).take(count);

@@ -10,7 +10,6 @@ use crate::recipes::config::namespace::{Config, HEAD, STAGED};
 use crate::recipes::config::rules::ReleaseState;
 
 /// The running rollout of a namespace.
-#[doc(hidden)]
 pub struct Staged {
     /// The release of its last step.
     pub release: i64,
@@ -22,8 +21,8 @@ pub struct Staged {
 
 impl Config {
     /// Returns the running rollout, if there is one.
-    #[doc(hidden)]
-    pub async fn staged(&self) -> Result<Option<Staged>> {
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) async fn staged(&self) -> Result<Option<Staged>> {
         let reads =
             Txn::new().and_then(Get::new(self.own_key(HEAD)?)).and_then(Get::new(self.own_key(STAGED)?));
         let response = self.client.commit(reads).await?;
@@ -36,8 +35,8 @@ impl Config {
     }
 
     /// Returns a sentence for each reason why readers may not run the stored text of `item`, or of all items.
-    #[doc(hidden)]
-    pub async fn deviations(&self, item: Option<&str>) -> Result<Vec<String>> {
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) async fn deviations(&self, item: Option<&str>) -> Result<Vec<String>> {
         let snapshot = self.snapshot().await?;
         let head = &snapshot.head;
         let mut sentences = Vec::new();

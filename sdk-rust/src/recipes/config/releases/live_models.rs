@@ -90,8 +90,8 @@ pub(crate) struct Fleet {
 
 impl Config {
     /// Returns whether a reader reports a model, as far as the caller may know.
-    #[doc(hidden)]
-    pub async fn has_model(&self) -> Result<bool> {
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) async fn has_model(&self) -> Result<bool> {
         let Ok(prefix) = self.own_key(&format!("{READERS}{MODEL_PREFIX}")) else { return Ok(false) };
         match self.client.get(Get::prefix(prefix).count_only()).await {
             Err(error) if error.kind() == ErrorKind::PermissionDenied => Ok(false),
@@ -100,8 +100,8 @@ impl Config {
     }
 
     /// Returns whether the namespace has items, releases, or a reader whose settings an operator can look at.
-    #[doc(hidden)]
-    pub async fn is_in_use(&self) -> Result<bool> {
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) async fn is_in_use(&self) -> Result<bool> {
         Ok(self.exists().await? || self.has_model().await?)
     }
 

@@ -2,13 +2,13 @@
 
 pub(crate) mod decode;
 pub(super) mod history;
-pub(super) mod in_use;
+pub(crate) mod in_use;
 pub(super) mod ledger;
 pub(super) mod live_models;
-pub(super) mod readers;
+pub(crate) mod readers;
 pub(super) mod report;
 mod running;
-pub(super) mod settings;
+pub(crate) mod settings;
 pub(super) mod states;
 pub(crate) mod summary;
 pub(super) mod writer;

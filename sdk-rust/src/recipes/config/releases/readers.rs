@@ -53,7 +53,6 @@ pub struct ReaderStatus {
 }
 
 /// Numbers of instances. The workers of a server each have a report, but they share an id and count once (CF-20).
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReaderCounts {
     /// All instances.

@@ -18,7 +18,6 @@ use crate::recipes::config::secrets::cipher::is_ciphertext;
 use crate::recipes::config::secrets::masking::{MASK, Secrets};
 
 /// A value that readers run.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct RunningValue {
     /// Their default if none is set; `None` if that is unknown too.
@@ -30,7 +29,6 @@ pub struct RunningValue {
 }
 
 /// One setting. A secret is `***`, and a list or a map is JSON.
-#[doc(hidden)]
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Setting {
     /// Its dotted path.
@@ -60,7 +58,6 @@ pub struct Setting {
 }
 
 /// The result of [`Config::settings`].
-#[doc(hidden)]
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Settings {
     pub settings: Vec<Setting>,
@@ -119,8 +116,8 @@ struct Listing<'a> {
 
 impl Config {
     /// Returns each setting that a model declares, followed by the other published values.
-    #[doc(hidden)]
-    pub async fn settings(&self, show_secrets: bool) -> Result<Settings> {
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) async fn settings(&self, show_secrets: bool) -> Result<Settings> {
         let snapshot = self.snapshot().await?;
         let fleet = self.fleet().await?;
         let of_schema = schema_as_model(&snapshot);

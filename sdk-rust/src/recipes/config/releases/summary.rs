@@ -270,8 +270,8 @@ impl RecipeState for ConfigState {
 impl Config {
     /// Returns the time of a release on its publisher's clock, in milliseconds since 1970; `None` if its record is
     /// missing or damaged.
-    #[doc(hidden)]
-    pub async fn stated_time_ms(&self, release: i64) -> Result<Option<i64>> {
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) async fn stated_time_ms(&self, release: i64) -> Result<Option<i64>> {
         let response = self.client.get(self.numbered_key(RECORDS, release)?).await?;
         Ok(response.first().and_then(|kv| ledger::decode::<Record>(kv).ok()?.time_ms))
     }

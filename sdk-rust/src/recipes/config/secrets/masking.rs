@@ -249,16 +249,16 @@ impl Secrets {
     }
 
     /// Returns the secrets that `items` show by themselves, which are the encrypted ones.
-    #[doc(hidden)]
-    pub fn of_ciphertexts(items: &[(String, Bytes)]) -> Self {
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) fn of_ciphertexts(items: &[(String, Bytes)]) -> Self {
         let places =
             items.iter().flat_map(|(path, value)| encryption::ciphertexts(path, Some(value)).into_keys());
         Self::new([], places.map(|place| place.pointer).collect())
     }
 
     /// Also hides each single value for which `guess`, given its JSON pointer and its text, returns true.
-    #[doc(hidden)]
-    pub fn guessing(self, guess: fn(&str, &str) -> bool) -> Self {
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) fn guessing(self, guess: fn(&str, &str) -> bool) -> Self {
         Self { guess: Some(guess), ..self }
     }
 
@@ -276,8 +276,8 @@ impl Secrets {
     }
 
     /// Returns whether no value can be a secret.
-    #[doc(hidden)]
-    pub fn is_empty(&self) -> bool {
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) fn is_empty(&self) -> bool {
         self.schemas.is_empty() && self.known.is_empty() && self.guess.is_none()
     }
 
@@ -400,8 +400,8 @@ impl Secrets {
 
     /// Returns the documents of an item with their secrets hidden, each at its place in a tree of its own; `None` if the
     /// item cannot be parsed.
-    #[doc(hidden)]
-    pub fn documents(&self, path: &str, value: &[u8]) -> Option<Vec<Value>> {
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) fn documents(&self, path: &str, value: &[u8]) -> Option<Vec<Value>> {
         let mut trees = self.parse_without_aliases(path, value)?.trees;
         if !self.is_empty() {
             self.hide_trees(&mut trees);
@@ -454,14 +454,14 @@ impl Secrets {
     }
 
     /// Returns whether an item or a value may have to be decrypted.
-    #[doc(hidden)]
-    pub fn needs_key(found: &Found) -> bool {
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) fn needs_key(found: &Found) -> bool {
         super::cipher::may_have_ciphertext(&found.value)
     }
 
     /// Returns whether an item has an encrypted value.
-    #[doc(hidden)]
-    pub fn is_encrypted(path: &str, value: &[u8]) -> bool {
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) fn is_encrypted(path: &str, value: &[u8]) -> bool {
         !encryption::ciphertexts(path, Some(value)).is_empty()
     }
 

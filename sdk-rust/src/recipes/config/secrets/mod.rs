@@ -2,12 +2,12 @@
 //!
 //! A secret is encrypted for exactly the recipients, and decrypts only in its config namespace and environment.
 
-pub(super) mod cipher;
-pub(super) mod encryption;
+pub(crate) mod cipher;
+pub(crate) mod encryption;
 pub(super) mod keys;
 pub(super) mod masking;
 pub(super) mod misplaced;
-pub(super) mod promotion;
+pub(crate) mod promotion;
 mod rewrite;
 pub(super) mod schema;
 mod spellings;

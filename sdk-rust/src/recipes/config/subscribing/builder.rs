@@ -29,7 +29,6 @@ const INITIAL_TIMEOUT: Duration = Duration::from_secs(5);
 const FIRST_REPORT_MAX: Duration = Duration::from_secs(2);
 
 /// Options of a typed configuration as one record, for language bindings.
-#[doc(hidden)]
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[cfg_attr(feature = "uniffi", derive(uniffi::Record))]
 pub struct ConfigOptions {
@@ -115,8 +114,8 @@ impl Config {
 
 impl<T: DeserializeOwned + Send + Sync + 'static> ConfigBuilder<T> {
     /// Replaces all options.
-    #[doc(hidden)]
-    pub fn options(mut self, options: ConfigOptions) -> Self {
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) fn options(mut self, options: ConfigOptions) -> Self {
         self.options = options;
         self
     }
@@ -149,8 +148,8 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigBuilder<T> {
     }
 
     /// Selects the meaning of unquoted values.
-    #[doc(hidden)]
-    pub fn reading(mut self, reading: Reading) -> Self {
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) fn reading(mut self, reading: Reading) -> Self {
         self.reading = reading;
         self
     }
@@ -168,8 +167,8 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigBuilder<T> {
 
     /// Like [`validate`](Self::validate), but the callback can also report that the configuration does not fit the
     /// type. It returns the dotted paths for which the type has no field.
-    #[doc(hidden)]
-    pub fn check(
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) fn check(
         mut self,
         check: impl Fn(Option<&T>, &T) -> Result<Vec<String>, Refusal> + Send + Sync + 'static,
     ) -> Self {
@@ -283,16 +282,16 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigBuilder<T> {
 
     /// Delivers the cached configuration first, so that a newer release waits for its slot. This suits an application
     /// that keeps serving while its reader restarts.
-    #[doc(hidden)]
-    pub fn begin_with_cache(mut self) -> Self {
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) fn begin_with_cache(mut self) -> Self {
         self.begins_with_cache = true;
         self
     }
 
     /// Declares that no rejection repeats a value, so that publishers see it in spite of secrets. Used by the CLI, which
     /// writes these texts itself.
-    #[doc(hidden)]
-    pub fn public_reasons(mut self) -> Self {
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) fn public_reasons(mut self) -> Self {
         self.has_public_reasons = true;
         self
     }
@@ -304,8 +303,8 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigBuilder<T> {
     }
 
     /// Receives the warnings about batches, reports and the cache, for an application that has no log.
-    #[doc(hidden)]
-    pub fn on_notice(mut self, notice: fn(&str)) -> Self {
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) fn on_notice(mut self, notice: fn(&str)) -> Self {
         self.notice = notice;
         self
     }

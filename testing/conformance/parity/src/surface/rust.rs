@@ -47,6 +47,7 @@ impl Crate {
         for item in parsed.items {
             match item {
                 Item::Mod(module) if has_attribute(&module.attrs, "cfg", "test") => {}
+                Item::Mod(module) if has_attribute(&module.attrs, "cfg", r#"feature = "unstable""#) => {}
                 Item::Mod(module) if module.content.is_none() => {
                     let name = module.ident.to_string();
                     let flat = children.join(format!("{name}.rs"));

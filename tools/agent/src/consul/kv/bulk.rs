@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
-use folkmoot_client::kv::GetOptions;
+use folkmoot_client::unstable::{GetOptions, Pages};
 use folkmoot_client::{Client, Compare, Get, Keys, Put, Txn};
 use tokio::time::{Instant, sleep};
 
@@ -18,7 +18,7 @@ use crate::error::{Error, Result};
 /// The most keys in one read or write. Every version of Consul accepts a transaction of this length.
 pub const BATCH_KEYS: usize = 64;
 const READ_BYTES_MAX: usize = 1 << 30;
-const PAGE_NAMES: i64 = 1000;
+const PAGE_NAMES: usize = 1000;
 const RETRY_TIME: Duration = Duration::from_secs(30);
 /// A write names its key in a condition, in the value's record and in the record of the flags.
 const NAMES_PER_WRITE: usize = 3;
@@ -79,15 +79,10 @@ impl Target {
     pub async fn names(&self, prefix: &str) -> Result<BTreeSet<String>> {
         let mut names = BTreeSet::new();
         for range in plan::ranges_around(prefix, std::iter::empty()) {
-            let (mut start, end) = range.bounds();
-            loop {
-                let options = GetOptions { keys_only: true, limit: PAGE_NAMES, ..GetOptions::default() };
-                let get = Get::new(Keys::range(start..end.clone())).options(options);
-                let page = retry(async || Ok(self.client.get(get.clone()).await?)).await?;
+            let mut pages = Pages::of_keys(&self.client, range, 0, PAGE_NAMES);
+            while let Some(page) = retry(async || Ok(pages.next().await?)).await? {
                 names.extend(page.kvs.iter().map(|record| record.key_text().into_owned()));
-
-                let Some(last) = page.kvs.last().filter(|_| page.more) else { break };
-                start = [&last.key[..], b"\0"].concat().into();
+                pages.unpin();
             }
         }
         Ok(names)
@@ -158,7 +153,7 @@ fn overwritten(change: &Change) -> Error {
 }
 
 /// Repeats a call through a short outage of the store.
-async fn retry<T>(call: impl AsyncFn() -> std::result::Result<T, LoadError>) -> Result<T> {
+async fn retry<T>(mut call: impl AsyncFnMut() -> std::result::Result<T, LoadError>) -> Result<T> {
     let deadline = Instant::now() + RETRY_TIME;
     loop {
         match Box::pin(call()).await {

@@ -7,7 +7,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use folkmoot_client::recipes::registry::Health;
-use folkmoot_client::{PrefixView, ViewEvent};
+use folkmoot_client::unstable::{PrefixView, ViewEvent};
 use rand::seq::SliceRandom as _;
 use tokio::time::{Instant, sleep, timeout_at};
 

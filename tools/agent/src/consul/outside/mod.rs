@@ -10,7 +10,7 @@ mod node;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use folkmoot_client::embedding::{is_over_limit, limit_reads};
+use folkmoot_client::unstable::{is_over_limit, limit_reads};
 use folkmoot_client::recipes::registry::Instance;
 use folkmoot_client::{Client, Compare, Delete, Get, Is, KeyValue, Op, Put, Txn};
 use http::StatusCode;

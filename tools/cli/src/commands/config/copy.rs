@@ -1,9 +1,8 @@
 //! `config copy`.
 
 use clap::Args;
-use folkmoot_client::recipes::config::{
-    Config, CopiedSecrets, CopyOptions, CopyPlan, Release, ReleaseKind, ReleaseState,
-};
+use folkmoot_client::recipes::config::{Config, Release, ReleaseKind, ReleaseState};
+use folkmoot_client::unstable::config::{CopiedSecrets, CopyOptions, CopyPlan};
 
 use super::other_side;
 use super::publish::ChangeArgs;

@@ -6,7 +6,8 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
-use folkmoot_client::recipes::config::{Config, Purge, generate_key};
+use folkmoot_client::recipes::config::{Config, Purge};
+use folkmoot_client::unstable::config::generate_key;
 use serde_json::json;
 
 use super::content;

@@ -1,6 +1,6 @@
 //! Literals are the numbers and booleans of a document that keep their spelling, such as `0.50` or `False`.
 
-use folkmoot_client::recipes::config::Marked;
+use folkmoot_client::unstable::config::Marked;
 use serde_json::{Deserializer, Number, Value};
 
 /// Returns the number or the boolean that a text spells in one of the formats.

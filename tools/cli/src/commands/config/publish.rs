@@ -4,9 +4,8 @@ use std::path::{Path, PathBuf};
 
 use clap::{ArgGroup, Args, Subcommand};
 use folkmoot_client::Client;
-use folkmoot_client::recipes::config::{
-    Config, Lookup, ModelCheck, Publish, Release, ReleaseAction, ReleaseKind, Secrets,
-};
+use folkmoot_client::recipes::config::{Config, Lookup, Publish, Release, ReleaseAction, ReleaseKind, Secrets};
+use folkmoot_client::unstable::config::ModelCheck;
 use serde_json::{Value, json};
 
 use super::encryption::{KeyFileArgs, PinArgs};

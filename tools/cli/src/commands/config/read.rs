@@ -4,9 +4,8 @@ use std::io::{self, IsTerminal as _};
 
 use clap::{Args, Subcommand, ValueEnum};
 use folkmoot_client::Client;
-use folkmoot_client::recipes::config::{
-    Config, ConfigBuilder, ConfigEvent, ConfigWatch, Lookup, Reading, Secrets,
-};
+use folkmoot_client::recipes::config::{Config, ConfigBuilder, ConfigEvent, ConfigWatch, Lookup, Secrets};
+use folkmoot_client::unstable::config::Reading;
 use serde_json::{Map, Value, json};
 
 use super::{

@@ -1,7 +1,7 @@
 //! `config settings`.
 
 use clap::Args;
-use folkmoot_client::recipes::config::{RunningValue, Setting, Settings};
+use folkmoot_client::unstable::config::{RunningValue, Setting, Settings};
 use serde_json::json;
 
 use super::{SecretArgs, note_missing};

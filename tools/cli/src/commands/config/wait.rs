@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use clap::{ArgGroup, Args};
 use folkmoot_client::ErrorKind;
-use folkmoot_client::recipes::config::{Config, ReaderCounts, ReaderState, ReaderStatus, WaitProgress};
+use folkmoot_client::recipes::config::{Config, ReaderState, ReaderStatus, WaitProgress};
+use folkmoot_client::unstable::config::ReaderCounts;
 
 use crate::failure::Result;
 use crate::output::note;

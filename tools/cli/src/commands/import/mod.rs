@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{ArgGroup, Args};
-use folkmoot_client::live_import::{self, Fencing};
+use folkmoot_admin::live_import::{self, Fencing};
 use folkmoot_server::etcd::FENCE;
 use folkmoot_server::{Config, RestoreChanges, Restored, Source};
 

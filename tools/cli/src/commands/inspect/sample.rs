@@ -4,8 +4,8 @@ use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::ops::AddAssign;
 
-use folkmoot_client::kv::GetOptions;
-use folkmoot_client::{Client, KeyValue, Keys, Pages};
+use folkmoot_client::unstable::{GetOptions, Pages};
+use folkmoot_client::{Client, KeyValue, Keys};
 use tokio::time::Instant;
 
 use super::before;

@@ -2,7 +2,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD};
-use folkmoot_client::recipes::config::{OCTAL_ADVICE, is_ambiguous_octal, parse_as_written};
+use folkmoot_client::unstable::config::{OCTAL_ADVICE, is_ambiguous_octal, parse_as_written};
 use minijinja::value::{Kwargs, Rest, ValueOrKwargs};
 use minijinja::{AutoEscape, Environment, Error, State, Value};
 

@@ -6,8 +6,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use folkmoot_client::recipes::registry::{Health, Instance, Layout, ServiceView};
-use folkmoot_client::{Client, Error, Get, ViewEvent};
+use folkmoot_client::recipes::registry::{Health, Instance};
+use folkmoot_client::unstable::registry::{Layout, ServiceView};
+use folkmoot_client::{Client, Error, Get};
+use folkmoot_client::unstable::ViewEvent;
 use minijinja::Value;
 use minijinja::value::Serde;
 

@@ -1,6 +1,6 @@
 //! A template computes with the meaning of each value or fails, and rewriting changes nothing else.
 
-use folkmoot_client::recipes::config::parse_as_written;
+use folkmoot_client::unstable::config::parse_as_written;
 use minijinja::{Environment, UndefinedBehavior, Value, context};
 use proptest::prelude::*;
 

@@ -3,7 +3,7 @@
 use std::fmt::{self, Write as _};
 use std::sync::Arc;
 
-use folkmoot_client::recipes::config::Marked;
+use folkmoot_client::unstable::config::Marked;
 use minijinja::value::{Object, ObjectRepr, Serde, ValueKind};
 use minijinja::{Error, Value};
 use serde_json::Value as Json;

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use folkmoot_client::recipes::registry::KEEP_EXPIRED_MAX;
+use folkmoot_client::unstable::registry::KEEP_EXPIRED_MAX;
 
 use super::facts::{Departure, Moment, Record, Service, State, Step, describe};
 use crate::ending::Ending;

@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 
-use folkmoot_client::KeyChange;
-use folkmoot_client::recipes::registry::{Health, HealthCounts, Instance};
+use folkmoot_client::unstable::KeyChange;
+use folkmoot_client::recipes::registry::{Health, Instance};
+use folkmoot_client::unstable::registry::HealthCounts;
 
 use crate::ending::{self, Ending};
 use crate::problems::incidents::{Change, Point};

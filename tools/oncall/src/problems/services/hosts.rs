@@ -170,7 +170,7 @@ pub(in crate::problems) fn fold_effects(list: Vec<Problem>) -> Vec<Problem> {
 
 #[cfg(test)]
 mod tests {
-    use folkmoot_client::{KeyChange, RevisionMeta};
+    use folkmoot_client::unstable::{KeyChange, RevisionMeta};
     use proptest::prelude::*;
     use serde_json::json;
 

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use folkmoot_client::recipes::registry::HealthCounts;
+use folkmoot_client::unstable::registry::HealthCounts;
 use folkmoot_client::{Keys, Result};
 use tokio::time::Instant;
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use folkmoot_client::{KeyChange, RevisionMeta};
+use folkmoot_client::unstable::{KeyChange, RevisionMeta};
 use proptest::prelude::*;
 use serde_json::json;
 

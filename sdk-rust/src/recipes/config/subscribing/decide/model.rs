@@ -25,7 +25,6 @@ pub(crate) const REJECTED: &str = "configuration rejected by the validator";
 
 /// Why the callback of a language binding rejected a configuration. That callback both builds the typed value and
 /// validates it.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Refusal {
     /// The configuration does not fit the type. A line that ends with ` path="a/b"` names a value at fault: if that

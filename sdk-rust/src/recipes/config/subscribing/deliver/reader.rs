@@ -91,8 +91,8 @@ impl<T> ConfigWatch<T> {
 
     /// Reports that the application has ended during the health check period of `change`, and must not start again.
     /// Unlike an error in [`confirm`](Self::confirm), this delivers no other configuration. Used by the CLI.
-    #[doc(hidden)]
-    pub async fn abandon(&self, change: &ConfigChange<T>, reason: String) {
+    #[cfg_attr(feature = "unstable", visibility::make(pub))]
+    pub(crate) async fn abandon(&self, change: &ConfigChange<T>, reason: String) {
         self.call(Request::Abandon(change.new.clone(), reason)).await;
     }
 

@@ -11,6 +11,7 @@ mod leaders;
 mod metrics;
 mod observability;
 mod outages;
+mod queue_keys;
 mod receivers;
 mod refusals;
 mod spares;

@@ -10,8 +10,9 @@ use tokio::time::{Instant, sleep, timeout};
 use super::{SECOND, connect, run};
 use crate::error::ErrorKind;
 use crate::recipes::job::{JobOptions, MissedTicks, RunState, Tick};
-use crate::recipes::message_queue::{ConsumedMessage, MessageState, ReceiveOptions};
+use crate::recipes::message_queue::{ConsumedMessage, ReceiveOptions};
 use crate::virtual_store::{self as store, Fault, outage};
+use super::queue_keys::{count, dead_letters};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 const HOUR: Duration = Duration::from_secs(60 * 60);
@@ -212,13 +213,13 @@ fn j_12_j_13_a_pause_and_a_requested_run_cost_no_tick_and_twenty_runs_stay() {
         };
         let operator = async {
             sleep(SECOND * 5 / 2).await;
-            client.pause_job("j").await.unwrap();
+            client.put("j/paused", "").await.unwrap();
             sleep(10 * SECOND).await;
-            client.request_run("j").await.unwrap();
+            client.put("j/requested", "").await.unwrap();
             sleep(10 * SECOND).await;
             // Two ticks before the pause, and the requested run.
             assert_eq!(ticks.borrow().len(), 3);
-            client.resume_job("j").await.unwrap();
+            client.delete("j/paused").await.unwrap();
             sleep(30 * SECOND).await;
         };
         let options = JobOptions { missed: MissedTicks::All, ..JobOptions::default() };
@@ -230,9 +231,6 @@ fn j_12_j_13_a_pause_and_a_requested_run_cost_no_tick_and_twenty_runs_stay() {
         // The third run is the requested one. Without it, the schedule has no gap.
         ticks.remove(2);
         assert!(ticks.windows(2).all(|pair| pair[1] - pair[0] == 1000), "{ticks:?}");
-
-        client.delete_job("j").await.unwrap();
-        assert!(store::with(|store| store.keys.is_empty()));
     });
 }
 
@@ -278,20 +276,12 @@ fn q_2_q_4_a_message_that_fails_for_an_hour_costs_little_and_is_set_aside_later(
         timeout(HOUR, client.consume_with("q", options, &work)).await.unwrap_err();
         eprintln!("bytes written in an hour: {}", written());
         assert_eq!(deliveries.borrow()[..5], [0, 1, 3, 7, 15]);
-        assert_eq!(client.queue_status("q").await.unwrap().retrying, 1);
+        assert_eq!((count(&client, "attempts").await, count(&client, "claims").await), (1, 0));
         assert!(written() < 2 * MESSAGE_BYTES);
 
         timeout(HOUR / 2, client.consume_with("q", options, &work)).await.unwrap_err();
-        let id = &client.dead_letter_ids("q", 0).await.unwrap()[0];
-        let dead = client.message_status("q", id).await.unwrap();
-        assert_eq!(
-            (dead.state, dead.attempts, dead.error.as_deref()),
-            (MessageState::Dead, 25, Some("no database"))
-        );
-
-        client.retry_message("q", id).await.unwrap();
-        let message = client.receive("q").await.unwrap();
-        assert_eq!((message.attempt, message.value.len()), (1, MESSAGE_BYTES));
+        let [(value, dead)] = &dead_letters(&client).await[..] else { panic!("expected one dead letter") };
+        assert_eq!((value.len(), dead.count, dead.error.as_deref()), (MESSAGE_BYTES, 25, Some("no database")));
     });
 }
 
@@ -310,6 +300,6 @@ fn q_2_failed_and_held_messages_block_no_later_one() {
         };
         let consumers = futures_util::future::join(client.consume("q", &work), client.consume("q", &work));
         timeout(SECOND / 2, consumers).await.unwrap_err();
-        assert_eq!(client.queue_status("q").await.unwrap().messages, 51);
+        assert_eq!(count(&client, "items").await, 51);
     });
 }

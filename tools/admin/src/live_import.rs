@@ -7,13 +7,9 @@ use std::time::{Duration, Instant};
 use folkmoot_proto::etcdserverpb::alarm_request::AlarmAction;
 use folkmoot_proto::{authpb, etcdserverpb as pb, mvccpb};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use folkmoot_client::{Client, ErrorKind, Result, EventKind, Get, KeyValue, Keys, AlarmKind, WatchBatch, Watcher};
 
-use super::failed;
-use crate::client::Client;
-use crate::error::{ErrorKind, Result};
-use crate::kv::{EventKind, Get, KeyValue, Keys};
-use crate::maintenance::AlarmKind;
-use crate::watch::{WatchBatch, Watcher};
+use crate::failed;
 
 /// Least request timeout for the client of a [`Follower`]. The hash of a large store takes minutes.
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(300);

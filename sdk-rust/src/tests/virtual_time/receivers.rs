@@ -139,8 +139,9 @@ fn q_1_q_5_a_running_reader_follows_the_changes_of_an_operator() {
         let held = client.receive("q").await.unwrap();
         client.receive("q").await.unwrap().release().await.unwrap();
 
-        client.retry_message("q", ids[1].as_bytes()).await.unwrap();
-        client.delete_message("q", ids[2].as_bytes()).await.unwrap();
+        // As `queue retry` and `queue remove` do it.
+        client.delete(format!("q/attempts/{}", ids[1])).await.unwrap();
+        client.delete(format!("q/items/{}", ids[2])).await.unwrap();
         sleep(MILLISECOND).await;
         for expected in [&ids[1], &ids[3]] {
             let message = client.receive("q").await.unwrap();

@@ -1,4 +1,4 @@
-//! Support for a server that calls the store on behalf of its own clients, as the console does. Not a stable API.
+//! Waits for a change without receiving it, for a server that calls the store on behalf of its own clients.
 
 use std::time::Duration;
 
@@ -8,23 +8,9 @@ use folkmoot_proto::etcdserverpb::watch_request::RequestUnion;
 use futures_util::{FutureExt as _, StreamExt as _, stream};
 use tonic::Code;
 
-#[doc(hidden)]
-pub use crate::backoff::Backoff;
 use crate::client::Client;
 use crate::error::{Error, ErrorKind, Result};
 use crate::kv::Keys;
-#[doc(hidden)]
-pub use crate::missing::{Position, Sightings};
-#[doc(hidden)]
-pub use crate::outage::{Acceptance, is_outage};
-#[doc(hidden)]
-pub use crate::pages::is_too_large;
-#[doc(hidden)]
-pub use crate::transport::password::PasswordSource;
-#[doc(hidden)]
-pub use crate::transport::read_limit::{is_over_limit, limit_reads};
-#[doc(hidden)]
-pub use crate::transport::{ANONYMOUS, Socket, SocketSource};
 use crate::transport::{CallOptions, status};
 
 /// Larger watch responses count as a change without being received.
@@ -32,7 +18,6 @@ const EVENTS_BYTES_MAX: usize = 16 << 10;
 
 /// Waits up to `timeout` for a change in `ranges` after the revision `after`. If `after` is 0, returns at once. Returns
 /// a recent revision for the next call. Unlike a watcher, it needs no memory for the events of a large revision.
-#[doc(hidden)]
 pub async fn changed(client: &Client, ranges: &[Keys], after: i64, timeout: Duration) -> Result<i64> {
     let start_revision = if after > 0 { after.saturating_add(1) } else { 0 };
     let requests = Vec::from_iter(ranges.iter().map(|keys| {

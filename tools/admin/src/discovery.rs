@@ -6,9 +6,7 @@
 
 use std::fmt::Display;
 
-use crate::client::Client;
-use crate::error::Result;
-use crate::kv::Get;
+use folkmoot_client::{Client, Result, Get};
 
 const REGISTRY: &str = "/_etcd/registry";
 

@@ -7,14 +7,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::StreamExt as _;
 use tokio::sync::Mutex;
+use folkmoot_client::unstable::{Backoff, GetOptions, Acceptance, RetryLog, Pages};
+use folkmoot_client::{Client, Error, Result, Delete, Event, EventKind, Get, KeyValue, Keys, Op, Put, Txn};
 
-use super::failed;
-use crate::backoff::Backoff;
-use crate::client::Client;
-use crate::error::{Error, Result};
-use crate::kv::{Delete, Event, EventKind, Get, GetOptions, KeyValue, Keys, Op, Put, Txn};
-use crate::outage::{Acceptance, RetryLog};
-use crate::pages::Pages;
+use crate::failed;
 
 /// Maximum total size of the keys and values in one transaction. Members reject requests of more than 1.5 MiB, and a
 /// single key-value pair may come close to that by itself.
@@ -62,8 +58,8 @@ impl Mirror {
     /// `InvalidArgument` if the mirror would copy its own writes.
     pub async fn open(source: &Client, destination: &Client, options: MirrorOptions<'_>) -> Result<Self> {
         let MirrorOptions { source_prefix, destination_prefix, deletes_surplus, txn_ops_max } = options;
-        let read = source.keys().key(source_prefix.as_bytes());
-        let written = destination.keys().key(destination_prefix.as_bytes());
+        let read = source.namespace(source_prefix).key_prefix();
+        let written = destination.namespace(destination_prefix).key_prefix();
         let prefixes_overlap = written.starts_with(&read) || read.starts_with(&written);
         if prefixes_overlap && is_same_store(source, destination).await? {
             return Err(Error::invalid(

@@ -43,7 +43,6 @@ use crate::trace::{self, TraceParent};
 pub(super) type BoxError = Box<dyn StdError + Send + Sync>;
 
 /// The byte stream of a connection.
-#[doc(hidden)]
 pub trait Socket: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
 impl<S: AsyncRead + AsyncWrite + Send + Unpin + 'static> Socket for S {}
 

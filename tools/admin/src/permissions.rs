@@ -7,13 +7,9 @@ use folkmoot_proto::authpb::Permission;
 use folkmoot_proto::authpb::permission::Type;
 use folkmoot_proto::etcdserverpb::{AuthRoleGetRequest, AuthRoleGrantPermissionRequest, ResponseHeader};
 use serde::Deserialize;
-
-use crate::client::Client;
-use crate::environments;
-use crate::error::{Error, Result};
-use crate::kv::Keys;
-use crate::recipes::catalog::CATALOG_PREFIX;
-use crate::recipes::registry::Layout;
+use folkmoot_client::{Client, Error, Result, Keys};
+use folkmoot_client::unstable::{environments, CATALOG_PREFIX};
+use folkmoot_client::unstable::registry::Layout;
 
 /// The prefix, within the index of recipes, of the notes that apply to all subjects. Every role may read it.
 pub const SHARED_PREFIX: &str = ".all/";
@@ -83,11 +79,6 @@ impl RecipePermission {
         }
         prefixes
     }
-}
-
-/// Returns the key and the range end that a permission needs to cover `keys` of this client.
-pub fn stored_range(client: &Client, keys: &Keys) -> (Bytes, Bytes) {
-    keys.wire(client.keys())
 }
 
 /// Adds permissions to a role whose clients work in the environment of `client`, and put `key_prefix` before all keys.

@@ -10,12 +10,11 @@ use folkmoot_proto::authpb::Permission;
 use folkmoot_proto::authpb::permission::Type;
 use folkmoot_proto::etcdserverpb::{AuthRoleGetRequest, AuthRoleGrantPermissionRequest};
 use folkmoot_proto::folkmootpb::ApiToken;
+use folkmoot_client::unstable::{unique_number, TOKEN_LOGIN};
+use folkmoot_client::{Client, Error, ErrorKind, Result};
+use folkmoot_client::unstable::registry::Layout;
 
-use super::permissions::{self, RecipePermission};
-use crate::client::Client;
-use crate::error::{Error, ErrorKind, Result};
-use crate::recipes::registry::Layout;
-use crate::transport::TOKEN_LOGIN;
+use crate::permissions::{self, RecipePermission};
 
 const NAME_BYTES_MAX: usize = 63;
 /// A token's name has at most 64 bytes, including the number that makes it unique.
@@ -215,7 +214,7 @@ impl<'a> ServiceAccess<'a> {
         };
 
         let auth = self.client.auth();
-        let password = format!("{:032x}", crate::unique::number());
+        let password = format!("{:032x}", unique_number());
         match roles_of_user {
             Some(_) => auth.user_change_password(&role, &password).await?,
             None => auth.user_add(&role, Some(&password)).await?,

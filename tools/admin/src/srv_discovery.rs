@@ -6,9 +6,9 @@ use std::net::SocketAddr;
 
 use hickory_resolver::TokioResolver;
 use hickory_resolver::proto::rr::RData;
+use folkmoot_client::{Error, Result};
 
-use super::failed;
-use crate::error::{Error, Result};
+use crate::failed;
 
 /// One kind of SRV records.
 #[derive(Clone, Copy, Debug)]

@@ -15,8 +15,9 @@ use tokio::time::{Instant, sleep, timeout};
 use super::{SECOND, connect, run};
 use crate::client::Client;
 use crate::error::ErrorKind;
-use crate::recipes::message_queue::{ConsumedMessage, MessageStatus, ReceiveOptions};
+use crate::recipes::message_queue::{ConsumedMessage, ReceiveOptions};
 use crate::virtual_store as store;
+use super::queue_keys::{count, dead_letters, last_error};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -24,14 +25,6 @@ type Outcome = Result<(), &'static str>;
 
 fn with_attempts(max_attempts: u32) -> ReceiveOptions {
     ReceiveOptions { max_attempts: Some(max_attempts), ..ReceiveOptions::default() }
-}
-
-async fn dead_letters(client: &Client) -> Vec<MessageStatus> {
-    let mut letters = Vec::new();
-    for id in client.dead_letter_ids("q", 0).await.unwrap() {
-        letters.push(client.message_status("q", &id).await.unwrap());
-    }
-    letters
 }
 
 #[test]
@@ -49,8 +42,7 @@ fn q_7_a_stop_waits_for_the_work_but_only_for_the_grace() {
             let start = Instant::now();
             client.consume_until("q", with_attempts(1), sleep(SECOND), &work).await.unwrap();
             assert_eq!(start.elapsed().as_secs(), stops_after);
-            let status = client.queue_status("q").await.unwrap();
-            assert_eq!((status.messages, status.held), (messages_left, 0));
+            assert_eq!((count(&client, "items").await, count(&client, "claims").await), (messages_left, 0));
         });
     }
 }
@@ -73,7 +65,7 @@ fn q_7_a_stop_at_any_moment_costs_no_attempt() {
             let stop = timeout(SECOND, after_steps);
             let _ = client.consume_until("q", options, stop, &work).await.unwrap();
             sleep(SECOND).await;
-            assert_eq!(client.message_status("q", id.as_bytes()).await.unwrap().error, None, "steps={steps}");
+            assert_eq!(last_error(&client, &id).await, None, "steps={steps}");
         }
 
         let message = client.receive_with("q", options).await.unwrap();
@@ -93,7 +85,7 @@ fn q_6_work_that_ignores_its_time_limit_loses_its_message() {
         // The limit, 10 s for the work to end, and the first delay.
         let again = client.receive("q").await.unwrap();
         assert_eq!((start.elapsed().as_secs(), again.attempt), (14, 2));
-        let error = client.message_status("q", id.as_bytes()).await.unwrap().error.unwrap();
+        let error = last_error(&client, &id).await.unwrap();
         assert!(error.contains("time limit"), "{error}");
         hung.finish(None).await.unwrap_err();
         again.ack().await.unwrap();
@@ -106,9 +98,9 @@ fn q_9_c_21_a_rejected_message_dies_at_once_and_its_error_has_no_password() {
         client.enqueue("q", "v").await.unwrap();
         client.receive("q").await.unwrap().reject("no table at postgres://app:hunter2@db").await.unwrap();
 
-        let [dead] = &dead_letters(&client).await[..] else { panic!("expected one dead letter") };
-        assert_eq!((dead.attempts, dead.error.as_deref()), (1, Some("no table at postgres://***@db")));
-        assert_eq!(client.queue_status("q").await.unwrap().messages, 0);
+        let [(_, dead)] = &dead_letters(&client).await[..] else { panic!("expected one dead letter") };
+        assert_eq!((dead.count, dead.error.as_deref()), (1, Some("no table at postgres://***@db")));
+        assert_eq!(count(&client, "items").await, 0);
     });
 }
 
@@ -132,7 +124,7 @@ async fn run_process(
         Ok(())
     };
     let until_empty = async {
-        while admin.queue_status("q").await.unwrap().messages > 0 {
+        while count(&admin, "items").await > 0 {
             sleep(SECOND).await;
         }
     };
@@ -167,15 +159,15 @@ proptest! {
             }
 
             let done = RefCell::default();
-            while client.queue_status("q").await.unwrap().messages > 0 {
+            while count(&client, "items").await > 0 {
                 run_process(&client, consumers, with_attempts(max_attempts), &done).await;
             }
 
             assert_eq!(done.into_inner(), healthy);
             let dead = dead_letters(&client).await;
             assert_eq!(dead.len(), messages.len() - healthy.len());
-            for letter in dead {
-                assert!(letter.value[0] == b'!' && letter.attempts >= max_attempts, "{letter:?}");
+            for (value, letter) in dead {
+                assert!(value[0] == b'!' && letter.count >= max_attempts, "{letter:?}");
                 assert!(letter.error.unwrap().contains("died or lost the store while it handled this message and no other"));
             }
         });

@@ -1,0 +1,5 @@
+//! Tests of a whole client.
+
+#[cfg(feature = "srv")]
+mod dns;
+mod virtual_time;
