@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
-"""Runs the commands of the tour and of other guides, and compares their output with the page.
+"""Runs the commands of the guides that need only the store, and compares their output with the page.
 
-usage: tour.py PATH-TO-FOLKMOOT
+usage: commands.py PATH-TO-FOLKMOOT
 
 The commands are the lines that begin with "$ " in the ```console blocks. One shell runs them in order, in a new
 directory, with a new `folkmoot dev`. The lines below a command are its expected output, in which "…" matches any text.
@@ -21,7 +21,7 @@ from harness import ROOT, Site, exit_on_signals, until
 
 # The pages, and how many of their first blocks need nothing but the store.
 PAGES = {
-    "guides/tour.md": None,
+    "guides/keys.md": None,
     "concepts/overview.md": None,
     "guides/environments.md": None,
     "guides/releases.md": 2,
@@ -63,7 +63,7 @@ def follow(folkmoot, page, earlier_writes):
     """Yields a description of each step whose output differs from the page, and None for each other step."""
     text = (ROOT / "docs" / page).read_text()
     yield None if START in text else f"{page} doesn't start with {START}"
-    tour = list(steps(text, PAGES[page]))
+    typed = list(steps(text, PAGES[page]))
 
     with Site(folkmoot=folkmoot) as site:
         member = site.dev().start()
@@ -73,9 +73,9 @@ def follow(folkmoot, page, earlier_writes):
             member.put("greeting", "hello")
         path = f"{os.path.dirname(folkmoot)}:{os.environ['PATH']}"
         env = dict(site.env, FOLKMOOT_ENDPOINTS=member.endpoint, PATH=path)
-        printed = run_all([command for command, _ in tour], site.folder, env)
+        printed = run_all([command for command, _ in typed], site.folder, env)
 
-    for (command, expected), found in zip(tour, printed, strict=True):
+    for (command, expected), found in zip(typed, printed, strict=True):
         expected = expected.strip("\n").replace("127.0.0.1:2379", member.endpoint)
         pattern = ".*".join(re.escape(part) for part in VARYING.split(PADDING.sub(" ", expected)))
         is_same = re.fullmatch(pattern, PADDING.sub(" ", found), re.S)
@@ -97,7 +97,7 @@ def main():
     results = [result for page in PAGES for writes in (0, 3) for result in follow(folkmoot, page, writes)]
     failures = [*filter(None, results), *other_starts()]
 
-    print(*failures, f"tour: {results.count(None)} passed, {len(failures)} failed", sep="\n")
+    print(*failures, f"commands: {results.count(None)} passed, {len(failures)} failed", sep="\n")
     sys.exit(1 if failures else 0)
 
 
