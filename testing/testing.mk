@@ -1,7 +1,7 @@
 # Builds and installs what the suites in suites.toml need. The Makefile at the root includes this file.
 
 .PHONY: tools programs bench-tools mutant-programs go-tools robustness-checker
-.PHONY: runner-env e2e-env discovery-programs consul envoy soak-env
+.PHONY: runner-env e2e-env discovery-programs consul envoy soak-env recorder
 
 ##@ Test tools
 
@@ -50,6 +50,11 @@ consul: e2e-env
 
 envoy: e2e-env
 	$(E2E_ENV)/bin/$(PIP_INSTALL) -r testing/e2e/discovery/envoy.txt
+
+# Renders the recording of the tour.
+recorder: | setup-python
+	$(PYTHON) -m venv $(TARGET)/recorder
+	$(TARGET)/recorder/bin/$(PIP_INSTALL) termtosvg-ng==1.4.1
 
 # The services of the soak test use the packages that ship, like its members.
 soak-env: $(TARGET)/soak/packages/ready host-packages
