@@ -141,17 +141,6 @@ pub struct Error(Box<Details>);
 /// Result of the calls in this crate.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
-#[cfg(feature = "config")]
-impl From<folkmoot_formats::Error> for Error {
-    fn from(error: folkmoot_formats::Error) -> Self {
-        let kind = match error.kind() {
-            folkmoot_formats::ErrorKind::InvalidConfig => ErrorKind::InvalidConfig,
-            folkmoot_formats::ErrorKind::InvalidArgument => ErrorKind::InvalidArgument,
-        };
-        Self::new(kind, error.message())
-    }
-}
-
 impl Error {
     /// Creates an error. For the crates that build on this one.
     #[cfg_attr(feature = "unstable", visibility::make(pub))]
@@ -170,6 +159,17 @@ impl Error {
     #[cfg_attr(feature = "unstable", visibility::make(pub))]
     pub(crate) fn invalid(message: impl Into<String>) -> Self {
         Self::new(ErrorKind::InvalidArgument, message)
+    }
+
+    /// Converts the error of a parser. With an `impl From`, the compiler could no longer infer the error type of an
+    /// application's async block.
+    #[cfg(feature = "config")]
+    pub(crate) fn parsing(error: folkmoot_formats::Error) -> Self {
+        let kind = match error.kind() {
+            folkmoot_formats::ErrorKind::InvalidConfig => ErrorKind::InvalidConfig,
+            folkmoot_formats::ErrorKind::InvalidArgument => ErrorKind::InvalidArgument,
+        };
+        Self::new(kind, error.message())
     }
 
     pub(crate) fn internal(message: impl Into<String>) -> Self {

@@ -161,9 +161,7 @@ pub use recipes::election::{Election, Leader, LeaderEvent, Leadership, Observer,
 pub use recipes::fence::{FencedTxn, FencingToken};
 pub use recipes::holders::LockStatus;
 pub use recipes::job::{JobOptions, JobRun, MissedTicks, RunState, Tick};
-pub use recipes::message_queue::{
-    ConsumedMessage, Message, ReceiveOptions,
-};
+pub use recipes::message_queue::{ConsumedMessage, Message, ReceiveOptions};
 pub use recipes::mutex::{Contender, Guard, Mutex};
 pub use recipes::schedule::ticks_after;
 pub use recipes::shards::Partition;

@@ -6,6 +6,7 @@ use crate::client::Client;
 
 /// A state of the store, as one client sees it.
 #[derive(Clone, Copy, Debug)]
+#[allow(missing_docs)]
 pub struct Position {
     /// 0 if it is unknown.
     pub cluster_id: u64,

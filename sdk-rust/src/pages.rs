@@ -6,8 +6,8 @@
 use crate::client::Client;
 use crate::error::{Error, ErrorKind, Result};
 use crate::kv::{Get, GetOptions, GetResponse, Keys, OpResponse, Txn, TxnResponse};
-use crate::transport::read_limit::{has_limit, is_over_limit, limit_reads};
 use crate::namespace::prefix_end;
+use crate::transport::read_limit::{has_limit, is_over_limit, limit_reads};
 
 /// The size that a page should have.
 const PAGE_BYTES: usize = 2 << 20;
@@ -107,11 +107,7 @@ impl<'a> Pages<'a> {
 
     /// Skips the unread keys that begin with `prefix`. Call it with a prefix of the last key that was read.
     pub fn skip_prefix(&mut self, prefix: &[u8]) {
-        let after = prefix_end(prefix);
-        self.rest = self.rest.take().and_then(|Keys { key, end }| {
-            let has_more = after != OPEN_END && (end == OPEN_END || after < end);
-            has_more.then(|| Keys { key: key.max(after), end })
-        });
+        self.rest = self.rest.take().and_then(|rest| after_prefix(rest, prefix));
     }
 
     /// Returns the revision of the pages.
@@ -164,5 +160,33 @@ impl<'a> Pages<'a> {
 
         let keys_max = self.keys_max.min(STEP * self.page_keys);
         fitting.min(keys_max)
+    }
+}
+
+/// Returns the part of a range that lies after all keys with a prefix, if there is any.
+fn after_prefix(Keys { key, end }: Keys, prefix: &[u8]) -> Option<Keys> {
+    let after = prefix_end(prefix);
+    let has_more = after != OPEN_END && (end == OPEN_END || after < end);
+    has_more.then(|| Keys { key: key.max(after), end })
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn key() -> impl Strategy<Value = Vec<u8>> {
+        prop::collection::vec(prop::sample::select(&[0, b'/', b'0', 0xff]), 1..4)
+    }
+
+    proptest! {
+        #[test]
+        fn a_skip_leaves_exactly_the_keys_after_its_prefix(start in key(), end in key(), prefix in key(), key in key()) {
+            let has_key = |keys: &Keys| keys.key <= key && (keys.end == OPEN_END || keys.end > key);
+            let range = Keys { key: start.into(), end: end.into() };
+            let is_left = has_key(&range) && key > prefix && !key.starts_with(&prefix);
+            prop_assert_eq!(after_prefix(range, &prefix).as_ref().is_some_and(has_key), is_left);
+        }
     }
 }

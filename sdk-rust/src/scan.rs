@@ -145,7 +145,8 @@ impl Client {
             }
 
             // The other keys of the last folder add no name.
-            if let Some(folder) = page.kvs.last().and_then(|last| Some(&last.key[..=folder_end(&last.key)?])) {
+            if let Some(folder) = page.kvs.last().and_then(|last| Some(&last.key[..=folder_end(&last.key)?]))
+            {
                 pages.skip_prefix(folder);
             }
             pages.unpin();

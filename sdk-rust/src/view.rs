@@ -36,6 +36,7 @@ const BUSY_MAX: Duration = Duration::from_millis(2);
 /// Event of a view.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ViewEvent {
+    /// A key has changed.
     Change(Change),
     /// The connection to the store was lost, or its member lags: the view may be outdated.
     Stale,
@@ -114,6 +115,7 @@ impl PrefixView {
         Ok(view)
     }
 
+    /// Returns the revision that the view shows.
     pub fn revision(&self) -> i64 {
         self.table.revision
     }
@@ -146,6 +148,7 @@ impl PrefixView {
         self.ready.retain(|event| *event != ViewEvent::Fresh);
     }
 
+    /// Returns one key.
     pub fn get(&self, key: &[u8]) -> Option<&KeyValue> {
         self.table.get(key)
     }
@@ -155,6 +158,7 @@ impl PrefixView {
         &self.keys
     }
 
+    /// Returns all keys.
     pub fn values(&self) -> impl Iterator<Item = &KeyValue> {
         self.table.values()
     }

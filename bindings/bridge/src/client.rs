@@ -8,6 +8,7 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use folkmoot_client as sdk;
+use folkmoot_client::unstable::{LockMode, environments};
 
 use crate::error::BridgeError;
 use crate::ffi_guard::{OwnedByProcess, Result, ffi_call, ffi_future};
@@ -277,14 +278,14 @@ impl Client {
         options: sdk::AcquireOptions,
         caller: i64,
     ) -> Result<Held, BridgeError> {
-        self.lock_as(name, sdk::LockMode::Exclusive, options, caller).await
+        self.lock_as(name, LockMode::Exclusive, options, caller).await
     }
 
     /// As [`Client::lock`], also for semaphores and read-write locks.
     pub async fn lock_as(
         &self,
         name: String,
-        mode: sdk::LockMode,
+        mode: LockMode,
         options: sdk::AcquireOptions,
         caller: i64,
     ) -> Result<Held, BridgeError> {
@@ -295,7 +296,7 @@ impl Client {
         }
 
         let lock = async { Ok(Resource::Lock(self.sdk()?.lock_as(&name, mode, options).await?)) };
-        let environment = sdk::environments::prefix_of(self.0.client.environment().unwrap_or_default())?;
+        let environment = environments::prefix_of(self.0.client.environment().unwrap_or_default())?;
         let full_name = [environment.as_bytes(), &self.0.prefix, name.as_bytes()].concat();
         ffi_future(holders.load_full().get()?.acquire(&full_name, mode, caller, lock)).await
     }

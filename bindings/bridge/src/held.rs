@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use folkmoot_client::unstable::{Claim, ClaimInfo, ClaimKind, LeaderRun, LockMode, WITHDRAWAL_MAX};
 use folkmoot_client::{self as sdk, ErrorKind};
-use folkmoot_client::unstable::{ClaimKind, WITHDRAWAL_MAX};
 use futures_util::future::{BoxFuture, FutureExt as _, TryFutureExt as _};
 use parking_lot::Mutex as Lock;
 use tokio::sync::{RwLock, watch};
@@ -22,7 +22,7 @@ pub(crate) const NO_CALLER: i64 = 0;
 pub(crate) enum Resource {
     Lock(sdk::Guard),
     Leadership(sdk::Leadership),
-    Claim(Box<sdk::Claim>),
+    Claim(Box<Claim>),
 }
 
 /// Evaluates the same expression for each kind of resource.
@@ -125,7 +125,7 @@ pub(crate) struct Holders(Lock<Vec<Holder>>);
 #[derive(Debug)]
 struct Holder {
     name: Vec<u8>,
-    mode: sdk::LockMode,
+    mode: LockMode,
     caller: i64,
     status: watch::Receiver<Status>,
 }
@@ -135,7 +135,7 @@ impl Holders {
     pub async fn acquire(
         &self,
         name: &[u8],
-        mode: sdk::LockMode,
+        mode: LockMode,
         caller: i64,
         acquire: impl Future<Output = Result<Resource>>,
     ) -> Result<Held> {
@@ -158,7 +158,7 @@ impl Holders {
 
     /// Returns whether `caller` holds this lock in a mode that would make it wait for itself. Also forgets the holders
     /// that have released or lost their lock.
-    fn would_deadlock(&self, name: &[u8], mode: sdk::LockMode, caller: i64) -> bool {
+    fn would_deadlock(&self, name: &[u8], mode: LockMode, caller: i64) -> bool {
         let mut holders = self.0.lock();
         holders.retain(|holder| matches!(*holder.status.borrow(), Status::Held));
         holders
@@ -197,7 +197,7 @@ impl Queue {
             };
             Ok(resource?)
         };
-        holders.acquire(name.as_bytes(), sdk::LockMode::Exclusive, caller, in_time).await
+        holders.acquire(name.as_bytes(), LockMode::Exclusive, caller, in_time).await
     }
 }
 
@@ -206,8 +206,8 @@ struct State {
     /// Only a release takes the write lock, which waits for running proclamations.
     resource: RwLock<Option<Resource>>,
     token: sdk::FencingToken,
-    info: Option<sdk::ClaimInfo>,
-    leader_run: Option<sdk::LeaderRun>,
+    info: Option<ClaimInfo>,
+    leader_run: Option<LeaderRun>,
     /// See [`Held::work_ended`].
     working: Lock<Option<watch::Receiver<()>>>,
     has_work_ended: AtomicBool,
@@ -257,8 +257,8 @@ impl Drop for State {
 #[derive(Clone, Debug)]
 pub struct Held(Arc<OwnedByProcess<State>>);
 
-impl From<sdk::Claim> for Held {
-    fn from(claim: sdk::Claim) -> Self {
+impl From<Claim> for Held {
+    fn from(claim: Claim) -> Self {
         Self::new(Resource::Claim(Box::new(claim)))
     }
 }
@@ -270,7 +270,7 @@ impl Held {
             _ => None,
         };
         let leader_run = match &resource {
-            Resource::Leadership(won) => Some(sdk::LeaderRun::of(won)),
+            Resource::Leadership(won) => Some(LeaderRun::of(won)),
             _ => None,
         };
 
@@ -386,7 +386,7 @@ impl Held {
     }
 
     /// Returns the subject of a tick, partition or message.
-    pub fn info(&self) -> Result<sdk::ClaimInfo, BridgeError> {
+    pub fn info(&self) -> Result<ClaimInfo, BridgeError> {
         Ok(self.0.get()?.info.clone().unwrap_or_default())
     }
 

@@ -4,7 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use folkmoot_client::unstable::registry::http_call as recipe;
-pub use folkmoot_client::unstable::registry::http_call::{CONNECT_TIMEOUT as HTTP_CONNECT_TIMEOUT, HttpBody, HttpRequest};
+pub use folkmoot_client::unstable::registry::http_call::{
+    CONNECT_TIMEOUT as HTTP_CONNECT_TIMEOUT, HttpBody, HttpRequest,
+};
 use parking_lot::Mutex as Lock;
 
 use crate::error::BridgeError;

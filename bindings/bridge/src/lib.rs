@@ -86,18 +86,34 @@ mod watch;
 pub use admin::{Auth, SnapshotStream};
 pub use bytes::Bytes;
 pub use client::{Client, ConnectOptions, TlsOptions};
-pub use config::{Attachment, Candidate, Config, ConfigCheck, ConfigDocument, ConfigEventRecord, ConfigReader, ConfigState, ConfigStream};
+pub use config::{
+    Attachment, Candidate, Config, ConfigCheck, ConfigDocument, ConfigEventRecord, ConfigReader, ConfigState,
+    ConfigStream,
+};
 pub use declarations::Declarations;
 pub use election::{Election, LeaderStream};
 pub use error::BridgeError;
 pub use ffi_guard::{detached, runtime};
-pub use folkmoot_client::unstable::{GetOptions, PutOptions, MutexOptions, SessionOptions, WatchOptions, ClaimInfo, LockMode, start_with_parent, with_parent};
 pub use folkmoot_client::metrics::{Metric, MetricKind, MetricSample, snapshot as metrics_snapshot};
+pub use folkmoot_client::recipes::config::{
+    ItemChange, ReaderState, ReaderStatus, Release, ReleaseKind, ReleaseState, Source as ConfigSource,
+};
+pub use folkmoot_client::recipes::registry::{
+    Filter, Health, HealthReport, Instance, OnConflict, Policy, RegistrationEvent, ServiceEvent,
+};
 pub use folkmoot_client::unstable::config::{ConfigOptions, PublishOptions};
-pub use folkmoot_client::recipes::config::{ItemChange, ReaderState, ReaderStatus, Release, ReleaseKind, ReleaseState, Source as ConfigSource};
-pub use folkmoot_client::recipes::registry::{Filter, Health, HealthReport, Instance, OnConflict, Policy, RegistrationEvent, ServiceEvent};
 pub use folkmoot_client::unstable::registry::{LifecycleVariables, RegisterOptions};
-pub use folkmoot_client::{Access, AcquireOptions, Activity, Alarm, AlarmKind, BindLeases, ClientActivity, Compare, Contender, Delete, DeleteResponse, Event, EventKind, FencingToken, Get, GetResponse, HashKv, Header, Is, JobOptions, JobRun, KeyValue, KeyVersion, Keys, Leader, LeaderEvent, Lease, LeaseTtl, LockStatus, LostReason, Member, MemberStatus, MissedTicks, Op, OpResponse, Permission, PrefixActivity, Put, PutResponse, ReceiveOptions, RunState, SessionState, SortBy, Txn, TxnResponse, ViewSnapshot, WatchBatch, TraceParent};
+pub use folkmoot_client::unstable::{
+    ClaimInfo, GetOptions, LockMode, MutexOptions, PutOptions, SessionOptions, WatchOptions,
+    start_with_parent, with_parent,
+};
+pub use folkmoot_client::{
+    Access, AcquireOptions, Activity, Alarm, AlarmKind, BindLeases, ClientActivity, Compare, Contender,
+    Delete, DeleteResponse, Event, EventKind, FencingToken, Get, GetResponse, HashKv, Header, Is, JobOptions,
+    JobRun, KeyValue, KeyVersion, Keys, Leader, LeaderEvent, Lease, LeaseTtl, LockStatus, LostReason, Member,
+    MemberStatus, MissedTicks, Op, OpResponse, Permission, PrefixActivity, Put, PutResponse, ReceiveOptions,
+    RunState, SessionState, SortBy, TraceParent, Txn, TxnResponse, ViewSnapshot, WatchBatch,
+};
 pub use health::{EventLoop, HealthCheck, Probe};
 pub use held::Held;
 pub use http_call::{HTTP_CONNECT_TIMEOUT, HttpBody, HttpCall, HttpRequest, HttpTarget};

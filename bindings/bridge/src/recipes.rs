@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use folkmoot_client as sdk;
+use folkmoot_client::unstable::Candidate;
 use tokio::sync::{Mutex, MutexGuard, watch};
 
 use crate::client::Client;
@@ -142,9 +143,9 @@ impl Client {
 
 #[derive(Debug)]
 enum Source {
-    Work(sdk::Claims),
+    Work(sdk::unstable::Claims),
     /// A candidate, and the event loop whose stalls it reports.
-    Election(sdk::Candidate, Option<EventLoop>),
+    Election(Candidate, Option<EventLoop>),
 }
 
 impl Source {

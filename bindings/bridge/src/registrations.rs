@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use folkmoot_client::recipes::registry as recipe;
+use folkmoot_client::unstable::registry::WeakRegistration;
 use futures_util::future::join_all;
 use parking_lot::Mutex as Lock;
 
@@ -15,7 +15,7 @@ const CLOSE_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// The registrations of a client. Its close ends them, because an expiry would count as a crash.
 #[derive(Debug)]
-pub(crate) struct Registrations(ArcSwap<OwnedByProcess<Lock<Vec<recipe::WeakRegistration>>>>);
+pub(crate) struct Registrations(ArcSwap<OwnedByProcess<Lock<Vec<WeakRegistration>>>>);
 
 impl Default for Registrations {
     fn default() -> Self {
@@ -24,7 +24,7 @@ impl Default for Registrations {
 }
 
 impl Registrations {
-    pub(crate) fn add(&self, registration: recipe::WeakRegistration) -> Result<()> {
+    pub(crate) fn add(&self, registration: WeakRegistration) -> Result<()> {
         // A forked child owns none of its parent's registrations.
         if self.0.load().is_forked() {
             self.0.store(Arc::new(OwnedByProcess::new(Lock::default())));

@@ -5,7 +5,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use folkmoot_client::recipes::registry::{self as recipe, HealthReport, Instance, Policy, RegistrationEvent, ServiceEvent};
+use folkmoot_client::recipes::registry::{
+    self as recipe, HealthReport, Instance, Policy, RegistrationEvent, ServiceEvent,
+};
 use folkmoot_client::unstable::registry::RegisterOptions;
 use futures_util::FutureExt as _;
 use parking_lot::Mutex as Lock;

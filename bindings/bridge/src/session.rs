@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use folkmoot_client as sdk;
-use folkmoot_client::unstable::SessionOptions;
 use folkmoot_client::session::StateWatch;
+use folkmoot_client::unstable::SessionOptions;
 
 use crate::client::Client;
 use crate::error::BridgeError;

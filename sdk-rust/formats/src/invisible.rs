@@ -2,9 +2,9 @@
 //!
 //! Only publishers check this, so that readers still open whatever is stored.
 
+use crate::error::{Error, ErrorKind, Result};
 use crate::item::{self, Reading};
 use crate::slots::ItemText;
-use crate::error::{Error, ErrorKind, Result};
 
 /// Within ASCII, quotes or escapes show what the author means.
 fn is_invisible(character: char) -> bool {

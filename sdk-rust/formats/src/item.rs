@@ -8,19 +8,20 @@ use serde_json::{Map, Number, Value};
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
+use crate::error::{Error, ErrorKind, Result};
 use crate::limits::{TreeSize, check_document};
 use crate::profiles::{self, Profiles, Settings};
 pub use crate::reading::Reading;
 use crate::reading::{Content, DEPTH_MAX};
 use crate::scalars::{self, NOT_FINITE, TOO_LARGE};
 use crate::{marks, properties, spring, yaml};
-use crate::error::{Error, ErrorKind, Result};
 
 /// One document of an item.
 pub struct Document {
     /// Its content.
     pub value: Value,
-    pub(crate) settings: Settings,
+    /// When it applies.
+    pub settings: Settings,
 }
 
 /// A parsed item.
@@ -38,7 +39,8 @@ impl Item {
         names(&self.place)
     }
 
-    pub(crate) fn settings(&self) -> impl Iterator<Item = &Settings> {
+    /// Returns the settings of its documents.
+    pub fn settings(&self) -> impl Iterator<Item = &Settings> {
         self.documents.iter().map(|document| &document.settings)
     }
 

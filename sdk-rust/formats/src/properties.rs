@@ -4,8 +4,8 @@ use std::collections::HashMap;
 
 use serde_json::{Map, Value};
 
-use crate::reading::{Content, DEPTH_MAX, Reading};
 use crate::limits::check_document_count;
+use crate::reading::{Content, DEPTH_MAX, Reading};
 use crate::scalars::plain;
 use crate::values::{Scalar, Slot, written_text};
 use crate::{profiles, spring};

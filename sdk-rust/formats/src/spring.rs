@@ -66,12 +66,7 @@ pub fn protect(key: &str) -> String {
 }
 
 /// Adds the values of a tree as texts, with names such as `a.b[0]`. `spell` converts each key.
-pub fn flatten(
-    name: &str,
-    value: &Value,
-    spell: fn(&str) -> String,
-    properties: &mut Map<String, Value>,
-) {
+pub fn flatten(name: &str, value: &Value, spell: fn(&str) -> String, properties: &mut Map<String, Value>) {
     let text = match value {
         Value::Object(map) => {
             for (key, value) in map {
@@ -93,11 +88,7 @@ pub fn flatten(
 }
 
 /// Passes each value other than an object to `keep`, with its name. Also removes the objects that this empties.
-pub fn retain(
-    map: &mut Map<String, Value>,
-    parent: &str,
-    keep: &mut impl FnMut(&str, &mut Value) -> bool,
-) {
+pub fn retain(map: &mut Map<String, Value>, parent: &str, keep: &mut impl FnMut(&str, &mut Value) -> bool) {
     map.retain(|key, value| match value {
         Value::Object(inner) if inner.is_empty() => true,
         Value::Object(inner) => {

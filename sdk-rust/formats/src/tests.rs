@@ -1,9 +1,6 @@
 //! The limits hold for each format, in readers and publishers alike.
 
-use serde_json::Value;
-
 use crate::error::{ErrorKind, Result};
-use crate::limits::*;
 use crate::item::{Reading, parse};
 use crate::tree::{Items, build, check};
 
@@ -14,8 +11,7 @@ fn shapes(scale: usize) -> Vec<Items> {
         (0..count).map(|index| (format!("k{index}{suffix}"), text.clone().into())).collect()
     };
     let list = |element: &str, count: usize| format!("[{}]", vec![element; count].join(","));
-    let dotted: String =
-        (0..30 * scale).map(|index| format!("k{index}{}=1\n", ".a".repeat(25))).collect();
+    let dotted: String = (0..30 * scale).map(|index| format!("k{index}{}=1\n", ".a".repeat(25))).collect();
     vec![
         one("list.json", list("0", 3000 * scale)),
         one("objects.json", list(r#"{"":{}}"#, 500 * scale)),
@@ -49,11 +45,7 @@ fn publishers_and_readers_reject_each_kind_of_expansion() {
     }
     for (index, items) in shapes(100).iter().enumerate() {
         for outcome in [build(items, Reading::Default).map(drop), publish(items)] {
-            assert_eq!(
-                outcome.map_err(|error| error.kind()),
-                Err(ErrorKind::InvalidConfig),
-                "shape {index}"
-            );
+            assert_eq!(outcome.map_err(|error| error.kind()), Err(ErrorKind::InvalidConfig), "shape {index}");
         }
         check(items, &["removed"]).expect("a removal always works");
     }

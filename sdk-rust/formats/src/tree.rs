@@ -7,11 +7,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use serde_json::{Map, Value};
 
+use crate::error::{Error, ErrorKind, Result};
 use crate::item::{Item, Reading, parse};
 use crate::limits::TreeSize;
 use crate::profiles::{self, Profiles, Settings};
 use crate::{scalars, spring};
-use crate::error::{Error, ErrorKind, Result};
 
 /// New values by path; `None` removes an item.
 pub type Changes = BTreeMap<String, Option<Bytes>>;

@@ -6,8 +6,8 @@ use std::rc::Rc;
 use serde_json::{Map, Value};
 use serde_saphyr::granit_parser::{Event, Options, Parser, ScalarStyle, StrInput, Tag};
 
-use crate::reading::{Content, Reading};
 use crate::limits::{TREE_BYTES_MAX, YAML_NODES_MAX, check_document_count};
+use crate::reading::{Content, Reading};
 use crate::values::{self, Slot};
 use crate::{pointers, profiles, scalars};
 
@@ -188,11 +188,7 @@ pub(crate) fn parse(text: &str, reading: Reading) -> Result<Vec<Content>, String
 ///
 /// This includes texts that no reader receives as a value: an overridden value of a merge, and the unquoted
 /// `&text` and `{text}`, which YAML takes for an anchor and a key. These two are passed as their punctuation.
-pub fn find_written(
-    text: &str,
-    root: &str,
-    mut is_wanted: impl FnMut(&str, &str) -> bool,
-) -> Option<String> {
+pub fn find_written(text: &str, root: &str, mut is_wanted: impl FnMut(&str, &str) -> bool) -> Option<String> {
     let mut loader = Loader { keeps_written: true, ..Loader::new(text) };
     std::iter::from_fn(|| loader.node(0).ok()?).find_map(|node| find_in(&node, root, &mut is_wanted))
 }

@@ -4,8 +4,8 @@ pub(crate) mod options;
 mod txn;
 mod types;
 
+pub(crate) use options::GetOptions;
 pub use options::{Delete, Get, Keys, Order, Put, SortBy};
-pub(crate) use options::{GetOptions, PutOptions};
 pub use txn::{ClientTxn, Compare, Is, Op, OpResponse, Txn, TxnResponse};
 pub use types::{DeleteResponse, Event, EventKind, GetResponse, Header, KeyValue, PutResponse};
 

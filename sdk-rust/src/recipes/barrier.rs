@@ -103,7 +103,12 @@ impl Client {
 
     /// Enters a double barrier, for language bindings.
     #[cfg_attr(feature = "unstable", visibility::make(pub))]
-    pub(crate) async fn enter_barrier(&self, name: &str, count: u32, options: AcquireOptions) -> Result<Claim> {
+    pub(crate) async fn enter_barrier(
+        &self,
+        name: &str,
+        count: u32,
+        options: AcquireOptions,
+    ) -> Result<Claim> {
         if count == 0 {
             return Err(Error::invalid("count must be at least 1 count=0"));
         }

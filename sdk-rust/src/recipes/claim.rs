@@ -42,6 +42,7 @@ pub struct ClaimInfo {
 
 /// The kind of subject of a [`Claim`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[allow(missing_docs)]
 pub enum ClaimKind {
     Tick,
     Partition,

@@ -12,12 +12,12 @@ use super::keys;
 use super::mutex::Contender;
 use super::state::{KeyAt, RecipeState, exactly, excerpt, key_bytes};
 use crate::client::Client;
-use crate::transport::read_limit::{is_over_limit, limit_reads};
 use crate::environments;
 use crate::error::Result;
 use crate::kv::{Get, GetOptions, GetResponse, KeyValue, Keys, Order, SortBy};
 use crate::pages::{Pages, too_large};
 use crate::table::ENTRY_BYTES;
+use crate::transport::read_limit::{is_over_limit, limit_reads};
 
 const CONCURRENT_READS: usize = 8;
 /// Most bytes that are read for one name: about 20,000 waiters.

@@ -17,7 +17,9 @@ const SHIFT_SECONDS_MAX: i32 = 26 * SECONDS_PER_HOUR;
 /// The ticks of a cron expression are counted one by one, while a claim waits.
 const CRON_TICKS_COUNTED_MAX: usize = 1000;
 
+/// The ticks of a job.
 #[derive(Clone, Debug)]
+#[allow(missing_docs)]
 pub enum Schedule {
     /// The multiples of this many milliseconds, so that all replicas compute the same ticks.
     Interval(i64),

@@ -34,6 +34,7 @@ pub trait RecipeState: Sized {
 
 /// One change of a key. It holds a copy of the key, because a slice would keep the whole response alive.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[allow(missing_docs)]
 pub struct KeyAt {
     pub key: Vec<u8>,
     pub revision: i64,

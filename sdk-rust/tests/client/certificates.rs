@@ -395,7 +395,8 @@ async fn check_member(trusted: &str, shows: &(String, String), expected: Result<
         let member = Member::start(Side { shows: shows.clone(), asks: None, version, protocol: H2 }).await;
         let endpoint = format!("https://{}", member.address);
         let tls = Tls::from_pem(trusted);
-        match (folkmoot_client::unstable::dial(&endpoint, Some(&tls), HANG_TIMEOUT).await.map(drop), expected) {
+        match (folkmoot_client::unstable::dial(&endpoint, Some(&tls), HANG_TIMEOUT).await.map(drop), expected)
+        {
             (Ok(()), Ok(())) => drop(soon("an answer", member.client(tls).get("k")).await.unwrap()),
             (Err(error), Err(reason)) => assert!(error.to_string().contains(reason), "{reason}: {error}"),
             (outcome, _) => panic!("{version:?}: expected {expected:?}, got {outcome:?}"),

@@ -9,10 +9,10 @@ use std::future::pending;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use folkmoot_client::unstable::environments::{PREFIX, prefix_of};
 use folkmoot_client::recipes::config::{Config, ConfigBuilder, ConfigWatch};
-use folkmoot_client::unstable::config::generate_key;
 use folkmoot_client::recipes::registry::{Instance, Subscription};
+use folkmoot_client::unstable::config::generate_key;
+use folkmoot_client::unstable::environments::{PREFIX, prefix_of};
 use folkmoot_client::{Access, Client, Get, Keys, Result, Watcher};
 use futures_util::StreamExt as _;
 use rand::SeedableRng as _;

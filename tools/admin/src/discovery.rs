@@ -6,7 +6,7 @@
 
 use std::fmt::Display;
 
-use folkmoot_client::{Client, Result, Get};
+use folkmoot_client::{Client, Get, Result};
 
 const REGISTRY: &str = "/_etcd/registry";
 

@@ -1,8 +1,8 @@
 //! Questions about the past, on top of the client's calls for changes, deletions and versions.
 
+use bytes::Bytes;
 use folkmoot_client::unstable::{KeyChange, RevisionMeta};
 use folkmoot_client::{Client, Keys, Result};
-use bytes::Bytes;
 
 /// The revision of a new store.
 const FIRST_REVISION: i64 = 1;
@@ -82,7 +82,8 @@ impl<'a> Deletions<'a> {
             return Ok(None);
         }
         let resume = self.resume.clone();
-        let page = self.client.deletions(self.keys, self.from_revision, self.newest_per_folder, resume).await?;
+        let page =
+            self.client.deletions(self.keys, self.from_revision, self.newest_per_folder, resume).await?;
         self.is_finished = page.resume.is_none();
         self.resume = page.resume;
         Ok(Some(page.deletions))

@@ -44,8 +44,7 @@ pub async fn request_tick(client: &Client, name: &str, tick_ms: i64) -> Result<(
         let now_ms = client.checked_now_ms(keys.last.as_bytes()).await?;
         check_past_tick(&job.schedule.unwrap_or_default(), tick_ms, now_ms)?;
 
-        let [last, created] =
-            client.get_together([Get::new(&*keys.last), Get::new(&*keys.created)]).await?;
+        let [last, created] = client.get_together([Get::new(&*keys.last), Get::new(&*keys.created)]).await?;
         let done_ms = match last.first().map(Record::parse).transpose()?.flatten() {
             Some(last) => Some(last.done()),
             None => created.first().and_then(|created| created.value_text().parse().ok()),
@@ -99,8 +98,7 @@ async fn with_replica(client: &Client, name: &str) -> Result<JobStatus> {
 
 /// Returns the state of a job, or fails with `NotFound`.
 async fn existing(client: &Client, name: &str) -> Result<JobStatus> {
-    let missing =
-        || Error::new(ErrorKind::NotFound, format!("job not found, check its name name={name:?}"));
+    let missing = || Error::new(ErrorKind::NotFound, format!("job not found, check its name name={name:?}"));
     client.job_status(name).await?.ok_or_else(missing)
 }
 

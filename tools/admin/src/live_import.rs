@@ -4,10 +4,12 @@
 
 use std::time::{Duration, Instant};
 
+use folkmoot_client::{
+    AlarmKind, Client, ErrorKind, EventKind, Get, KeyValue, Keys, Result, WatchBatch, Watcher,
+};
 use folkmoot_proto::etcdserverpb::alarm_request::AlarmAction;
 use folkmoot_proto::{authpb, etcdserverpb as pb, mvccpb};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use folkmoot_client::{Client, ErrorKind, Result, EventKind, Get, KeyValue, Keys, AlarmKind, WatchBatch, Watcher};
 
 use crate::failed;
 

@@ -5,10 +5,10 @@ use std::ops::Bound;
 use std::time::Duration;
 
 use bytes::Bytes;
+use folkmoot_client::unstable::{Acceptance, Backoff, GetOptions, Pages, RetryLog};
+use folkmoot_client::{Client, Delete, Error, Event, EventKind, Get, KeyValue, Keys, Op, Put, Result, Txn};
 use futures_util::StreamExt as _;
 use tokio::sync::Mutex;
-use folkmoot_client::unstable::{Backoff, GetOptions, Acceptance, RetryLog, Pages};
-use folkmoot_client::{Client, Error, Result, Delete, Event, EventKind, Get, KeyValue, Keys, Op, Put, Txn};
 
 use crate::failed;
 

@@ -2,14 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use bytes::Bytes;
+use folkmoot_client::unstable::registry::Layout;
+use folkmoot_client::unstable::{CATALOG_PREFIX, environments};
+use folkmoot_client::{Client, Error, Keys, Result};
 use folkmoot_proto::authpb::Permission;
 use folkmoot_proto::authpb::permission::Type;
 use folkmoot_proto::etcdserverpb::{AuthRoleGetRequest, AuthRoleGrantPermissionRequest, ResponseHeader};
 use serde::Deserialize;
-use folkmoot_client::{Client, Error, Result, Keys};
-use folkmoot_client::unstable::{environments, CATALOG_PREFIX};
-use folkmoot_client::unstable::registry::Layout;
 
 /// The prefix, within the index of recipes, of the notes that apply to all subjects. Every role may read it.
 pub const SHARED_PREFIX: &str = ".all/";

@@ -2,7 +2,9 @@
 
 use bytes::Bytes;
 use folkmoot_client::unstable::queues::{Attempts, Folder, QueueKeys, new_id};
-use folkmoot_client::{Client, Error, ErrorKind, Result, Compare, Delete, Is, KeyValue, Order, Put, SortBy, Txn, RecipeKind};
+use folkmoot_client::{
+    Client, Compare, Delete, Error, ErrorKind, Is, KeyValue, Order, Put, RecipeKind, Result, SortBy, Txn,
+};
 
 /// The numbers of messages in a queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,8 +80,7 @@ fn error_about(kind: ErrorKind, text: &str, name: &str, id: &[u8]) -> Error {
 /// Counts the messages of a queue.
 pub async fn status(client: &Client, name: &str) -> Result<QueueStatus> {
     let keys = QueueKeys::of(name)?;
-    let reads =
-        [keys.items, keys.claims, keys.attempts, keys.dead].map(|folder| folder.all().count_only());
+    let reads = [keys.items, keys.claims, keys.attempts, keys.dead].map(|folder| folder.all().count_only());
     let [messages, held, attempted, dead] =
         client.get_together(reads).await?.map(|range| range.count.unsigned_abs());
     // A held message has attempts too. Attempts can outlive a message that another client has deleted.
@@ -225,9 +226,8 @@ async fn stored_message(client: &Client, keys: &QueueKeys, id: &[u8]) -> Result<
         return Ok(Stored { item, attempts_key, attempts: dead_attempts, state: MessageState::Dead });
     }
 
-    let item = item.ok_or_else(|| {
-        error_about(ErrorKind::NotFound, "message not found, check its id", &keys.name, id)
-    })?;
+    let item = item
+        .ok_or_else(|| error_about(ErrorKind::NotFound, "message not found, check its id", &keys.name, id))?;
     let state = match (&claim, &attempts) {
         (Some(_), _) => MessageState::Held,
         (None, Some(_)) => MessageState::Retrying,

@@ -6,13 +6,13 @@
 
 use std::time::Duration;
 
+use folkmoot_client::unstable::registry::Layout;
+use folkmoot_client::unstable::{TOKEN_LOGIN, unique_number};
+use folkmoot_client::{Client, Error, ErrorKind, Result};
 use folkmoot_proto::authpb::Permission;
 use folkmoot_proto::authpb::permission::Type;
 use folkmoot_proto::etcdserverpb::{AuthRoleGetRequest, AuthRoleGrantPermissionRequest};
 use folkmoot_proto::folkmootpb::ApiToken;
-use folkmoot_client::unstable::{unique_number, TOKEN_LOGIN};
-use folkmoot_client::{Client, Error, ErrorKind, Result};
-use folkmoot_client::unstable::registry::Layout;
 
 use crate::permissions::{self, RecipePermission};
 

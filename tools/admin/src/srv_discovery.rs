@@ -4,9 +4,9 @@ use std::collections::HashSet;
 use std::fmt::Display;
 use std::net::SocketAddr;
 
+use folkmoot_client::{Error, Result};
 use hickory_resolver::TokioResolver;
 use hickory_resolver::proto::rr::RData;
-use folkmoot_client::{Error, Result};
 
 use crate::failed;
 

@@ -5,8 +5,8 @@
 //!
 //! Under the name `etcdctl`, nothing is retried.
 
-use folkmoot_client::{Error, ErrorKind};
 use folkmoot_client::unstable::{self, Backoff};
+use folkmoot_client::{Error, ErrorKind};
 
 use crate::conventions::conventions;
 

@@ -63,7 +63,8 @@ async fn fetch(caller: &Caller, endpoint: &str) -> Option<Bytes> {
         let socket = tokio::net::TcpStream::connect(&host).await.ok()?;
         fetch_with_http1(Box::new(socket), &host).await
     } else {
-        let channel = folkmoot_client::unstable::dial(endpoint, caller.tls(endpoint), CONNECT_TIMEOUT).await.ok()?;
+        let channel =
+            folkmoot_client::unstable::dial(endpoint, caller.tls(endpoint), CONNECT_TIMEOUT).await.ok()?;
         let request = Request::get(PATH).body(Body::empty()).ok()?;
         let response = channel.oneshot(request).await.ok()?;
         collect(response).await

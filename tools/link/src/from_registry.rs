@@ -3,9 +3,9 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
+use folkmoot_client::unstable::ViewEvent;
 use folkmoot_client::unstable::registry::{Layout, ServiceView};
 use folkmoot_client::{Client, Get};
-use folkmoot_client::unstable::ViewEvent;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 

@@ -4,8 +4,8 @@
 
 use std::time::Duration;
 
-use folkmoot_client::unstable::{GetOptions, Pages};
 use folkmoot_client::unstable::registry::Layout;
+use folkmoot_client::unstable::{GetOptions, Pages};
 use folkmoot_client::{Client, Compare, Delete, Get, Is, KeyValue, Keys, Put, Txn};
 use folkmoot_text::shell_word;
 use serde::{Deserialize, Serialize};

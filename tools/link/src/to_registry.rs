@@ -9,8 +9,8 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use folkmoot_client::unstable::registry::Layout;
-use folkmoot_client::{Compare, Delete, ErrorKind, Is, Leadership, Put, Txn};
 use folkmoot_client::unstable::{PrefixView, ViewEvent};
+use folkmoot_client::{Compare, Delete, ErrorKind, Is, Leadership, Put, Txn};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::copy::{Action, Template, belongs_to};

@@ -1,11 +1,11 @@
 //! Tells a crash from an orderly end. Problems and the timeline share this rule.
 
 use bytes::Bytes;
-use folkmoot_client::unstable::decode::{ElectionRecord, Process};
-use folkmoot_client::unstable::KeyChange;
-use folkmoot_client::recipes::registry::{Health, Instance};
-use folkmoot_client::unstable::registry::{self, Record};
 use folkmoot_client::KeyValue;
+use folkmoot_client::recipes::registry::{Health, Instance};
+use folkmoot_client::unstable::KeyChange;
+use folkmoot_client::unstable::decode::{ElectionRecord, Process};
+use folkmoot_client::unstable::registry::{self, Record};
 
 /// Stands for the lease of an earlier record, which the history omits. Without one, the record would read as down.
 const ANY_LEASE: i64 = 1;

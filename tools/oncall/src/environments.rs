@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use folkmoot_client::unstable::Pages;
 use folkmoot_client::unstable::environments::{PREFIX, split};
-use folkmoot_client::{Client, Get, Keys, Result};
+use folkmoot_client::{Client, Keys, Result};
 use futures_util::future::try_join_all;
 use tokio::time::{Instant, timeout_at};
-use folkmoot_client::unstable::Pages;
 
 use crate::scope::Scope;
 

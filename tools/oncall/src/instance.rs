@@ -5,11 +5,11 @@
 
 use std::collections::BTreeMap;
 
-use folkmoot_client::unstable::{GetOptions, CATALOG_PREFIX, environments};
 use folkmoot_client::recipes::config::ReaderState;
-use folkmoot_client::unstable::decode::{ElectionRecord, Process, recorded_recipe};
 use folkmoot_client::recipes::registry::Health;
+use folkmoot_client::unstable::decode::{ElectionRecord, Process, recorded_recipe};
 use folkmoot_client::unstable::registry::{self, Record};
+use folkmoot_client::unstable::{CATALOG_PREFIX, GetOptions, environments};
 use folkmoot_client::{Client, KeyValue, Keys, LockStatus, RecipeKind, Result};
 use serde::Serialize;
 use tokio::time::Instant;

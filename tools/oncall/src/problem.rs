@@ -341,7 +341,8 @@ impl ProblemKind {
             Self::QueueOldMessage | Self::QueueDeadLetters => format!("queue show {name}"),
             Self::LinkDown | Self::LinkLags | Self::LinkIncomplete => "link list".to_owned(),
             Self::DamagedRecord => {
-                let prefix = subject.prefix().unwrap_or_else(|| folkmoot_client::unstable::CATALOG_PREFIX.to_owned());
+                let prefix =
+                    subject.prefix().unwrap_or_else(|| folkmoot_client::unstable::CATALOG_PREFIX.to_owned());
                 format!("get --prefix --keys-only {}", argument(&prefix))
             }
             Self::Unchecked => "problems --command-timeout 1m".to_owned(),

@@ -3,8 +3,8 @@
 //! A store denies a range as a whole, so a user with few permissions must request exactly the readable parts. A scope
 //! grants nothing: the store still checks each request.
 
-use folkmoot_client::{Access, Client, ErrorKind, Keys, Result};
 use folkmoot_client::unstable::CATALOG_PREFIX;
+use folkmoot_client::{Access, Client, ErrorKind, Keys, Result};
 
 /// The role that may read all keys, whatever its permissions.
 const ROOT_ROLE: &str = "root";

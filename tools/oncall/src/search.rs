@@ -1,8 +1,8 @@
 //! Searches of the store that no index supports. A part that fails or reaches a limit keeps what it has found, and
 //! reports a gap.
 
-use folkmoot_client::unstable::{GetOptions, Pages};
 use folkmoot_client::unstable::decode::ConfigKey;
+use folkmoot_client::unstable::{GetOptions, Pages};
 use folkmoot_client::{Client, Error, ErrorKind, KeyValue, Result};
 use tokio::time::{Instant, timeout_at};
 

@@ -15,6 +15,7 @@ use std::time::Duration;
 use arc_swap::ArcSwapOption;
 use bytes::Bytes;
 use folkmoot_client::recipes::config as recipe;
+use folkmoot_client::unstable::config::{ConfigOptions, PublishOptions, Refusal};
 use futures_util::FutureExt as _;
 use parking_lot::Mutex as Lock;
 use serde::{Deserialize, Deserializer};
@@ -79,7 +80,7 @@ struct Acceptance {
     unused: Vec<String>,
 }
 
-type Verdict = Result<Acceptance, recipe::Refusal>;
+type Verdict = Result<Acceptance, Refusal>;
 
 /// A configuration awaiting validation. Dropping the candidate without accepting it counts as a rejection.
 pub struct Candidate {
@@ -129,12 +130,12 @@ impl Candidate {
     /// text that cannot be parsed. Each line of `why` should end with the place of its fault, as ` path="a/b"`: the
     /// next candidate then has the other reading of that value, such as the text `"123"` for the number 123.
     pub fn misfit(&self, why: String) {
-        self.decide(Err(recipe::Refusal::Misfit(why)));
+        self.decide(Err(Refusal::Misfit(why)));
     }
 
     /// Rejects the configuration for another reason. Readers receive `REJECTED`.
     pub fn reject(&self, why: String) {
-        self.decide(Err(recipe::Refusal::rejected(why)));
+        self.decide(Err(Refusal::rejected(why)));
     }
 
     fn decide(&self, verdict: Verdict) {
@@ -153,15 +154,11 @@ pub trait ConfigCheck: Send + Sync + fmt::Debug {
 }
 
 /// Blocks until the check has accepted or refused a configuration, and stores the attachment. Returns the unused paths.
-fn consult(
-    check: &dyn ConfigCheck,
-    old: Option<&Document>,
-    new: &Document,
-) -> Result<Vec<String>, recipe::Refusal> {
+fn consult(check: &dyn ConfigCheck, old: Option<&Document>, new: &Document) -> Result<Vec<String>, Refusal> {
     let (candidate, answered) = Candidate::new(old, new);
     check.check(candidate);
 
-    let refuse = |why: &str| Err(recipe::Refusal::rejected(why));
+    let refuse = |why: &str| Err(Refusal::rejected(why));
     match answered.recv_timeout(CHECK_MAX) {
         Ok(Ok(Acceptance { attachment, unused })) => {
             if let Some(attachment) = attachment {
@@ -316,7 +313,7 @@ impl Config {
     pub async fn publish(
         &self,
         items: Vec<(String, Option<Bytes>)>,
-        options: recipe::PublishOptions,
+        options: PublishOptions,
         kind: Option<String>,
         profile: Option<String>,
     ) -> Result<i64, BridgeError> {
@@ -409,7 +406,7 @@ impl Config {
     }
 
     /// Reads the configuration once, as the text of a JSON object. It reports nothing, so it confirms no release.
-    pub async fn read(&self, options: recipe::ConfigOptions) -> Result<String, BridgeError> {
+    pub async fn read(&self, options: ConfigOptions) -> Result<String, BridgeError> {
         let config = self.sdk()?;
         ffi_future(async {
             let watch = config.typed::<Document>().options(options).once().open().await?;
@@ -428,7 +425,7 @@ impl Config {
     /// Dropping the future has no effect.
     pub async fn open(
         &self,
-        options: recipe::ConfigOptions,
+        options: ConfigOptions,
         check: Option<Arc<dyn ConfigCheck>>,
         on_change: Option<Arc<dyn ConfigCheck>>,
     ) -> Result<ConfigReader, BridgeError> {

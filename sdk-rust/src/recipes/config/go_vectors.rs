@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::fs;
 
 use bytes::Bytes;
-use percent_encoding::percent_decode_str;
-use serde_json::{Value, json};
 use folkmoot_formats::item::Reading;
 use folkmoot_formats::slots::{ItemText, Replacements, Scalar};
 use folkmoot_formats::tree::{Items, Selection};
+use percent_encoding::percent_decode_str;
+use serde_json::{Value, json};
 
 use super::releases::ledger::Rollout;
 use super::rules::{self, Evidence, Outcome, ReleaseState, Start};

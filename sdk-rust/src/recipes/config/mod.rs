@@ -30,8 +30,8 @@ mod rules;
 pub(crate) mod secrets;
 pub(crate) mod subscribing;
 
-pub use paths::{Found, Lookup, NameKind};
 pub use namespace::Config;
+pub use paths::{Found, Lookup, NameKind};
 pub use publishing::preview::Preview;
 pub use publishing::publish::{Publish, ReleaseAction};
 pub use publishing::purge::Purge;

@@ -3,12 +3,12 @@
 use bytes::Bytes;
 use folkmoot_formats::tree::Items;
 
-use crate::recipes::config::paths::Lookup;
 use super::secrets::cipher::Binding;
 use super::secrets::keys::KeyOptions;
 use crate::client::Client;
 use crate::error::{Error, ErrorKind, Result};
 use crate::kv::{Get, KeyValue, Keys};
+use crate::recipes::config::paths::Lookup;
 
 pub(super) const HEAD: &str = "head";
 pub(super) const STAGED: &str = "head.staged";

@@ -5,12 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
 
 use bytes::Bytes;
-use serde_json::Value;
-use folkmoot_formats::{pointers, spring};
 use folkmoot_formats::edit::{self, Position};
 use folkmoot_formats::item::{self, Item, Reading};
 use folkmoot_formats::slots::written_text;
 use folkmoot_formats::tree::{Changes, Items};
+use folkmoot_formats::{pointers, spring};
+use serde_json::Value;
 
 use crate::error::{Error, ErrorKind, Result};
 
@@ -442,6 +442,7 @@ fn check_readable(items: &Items, path: &str) -> Result<()> {
     for (name, bytes) in items.iter().filter(|(name, _)| may_hold(name, path)) {
         item::parse(name, bytes, Reading::Written).map_err(|error| {
             let why = "an item that may hold the value is invalid, fix it first";
+            let error = Error::parsing(error);
             Error::new(error.kind(), format!("{why}: {}", error.message()))
         })?;
     }

@@ -4,8 +4,7 @@
 //! folders are the only ones that the permissions for the name let all its users write: `.folkmoot/recipes/<name>/` for a
 //! job or an election, and `config/<name>/readers/` for a configuration.
 
-use std::fmt::Write as _;
-
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
@@ -51,15 +50,8 @@ pub(super) struct Owner {
 
 /// Escapes all that could be taken for a separator.
 fn escape(text: &str) -> String {
-    let mut escaped = String::new();
-    for byte in text.bytes() {
-        if byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_') {
-            escaped.push(byte.into());
-        } else {
-            write!(escaped, "%{byte:02X}").expect("a string accepts all writes");
-        }
-    }
-    escaped
+    const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_');
+    utf8_percent_encode(text, ESCAPED).to_string()
 }
 
 /// Returns the job or election that a key of the index declares, and whether that is for this service. Without a
@@ -161,5 +153,15 @@ impl Owner {
             self.namespace
         );
         Error::new(ErrorKind::FailedPrecondition, message)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn escaped_names_stay_as_they_are_stored() {
+        assert_eq!(escape("a-Z_0.b/c d~%é"), "a-Z_0%2Eb%2Fc%20d%7E%25%C3%A9");
     }
 }

@@ -36,6 +36,7 @@ pub struct JobKeys {
 }
 
 impl JobKeys {
+    /// Returns the keys of a job.
     pub fn of(name: &str) -> Self {
         Self {
             last: format!("{name}/last"),
@@ -110,6 +111,7 @@ pub struct FailureStreak {
 /// The JSON of a run in the store.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Record {
+    /// The runner's schedule.
     pub schedule: String,
     /// Counts the runs, and selects the place in the ring.
     #[serde(default)]
@@ -138,6 +140,7 @@ pub struct Record {
     /// For a failed run that is retried: the time from which its tick may run again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retry_ms: Option<i64>,
+    /// What applications see of it.
     #[serde(flatten)]
     pub run: JobRun,
 }
@@ -202,6 +205,7 @@ impl Record {
         self
     }
 
+    /// Returns the write that stores the record.
     pub fn put(&self, key: &str) -> Put {
         Put::new(key, serde_json::to_vec(self).expect("a record consists of numbers and text"))
     }

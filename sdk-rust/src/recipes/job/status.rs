@@ -74,6 +74,4 @@ impl Client {
             runs: last.into_iter().chain(earlier).map(|record| record.run).collect(),
         }))
     }
-
 }
-

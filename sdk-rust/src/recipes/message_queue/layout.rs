@@ -12,6 +12,7 @@ use crate::recipes::keys::check_stored_name;
 pub struct Folder(String);
 
 impl Folder {
+    /// Returns the key for a message.
     pub fn key(&self, id: &[u8]) -> Bytes {
         [self.0.as_bytes(), id].concat().into()
     }
@@ -26,14 +27,17 @@ impl Folder {
         kv.key.strip_prefix(self.0.as_bytes()).map(Bytes::copy_from_slice)
     }
 
+    /// Reads the key for a message.
     pub fn get(&self, id: &[u8]) -> Get {
         Get::new(self.key(id))
     }
 
+    /// Returns the range of its keys.
     pub fn range(&self) -> Keys {
         Keys::prefix(&self.0)
     }
 
+    /// Reads all its keys.
     pub fn all(&self) -> Get {
         Get::new(self.range())
     }
@@ -42,6 +46,7 @@ impl Folder {
 /// The keys below the name of a queue.
 #[derive(Clone, Debug)]
 pub struct QueueKeys {
+    /// The name of the queue.
     pub name: String,
     /// The values of the messages.
     pub items: Folder,
@@ -56,6 +61,7 @@ pub struct QueueKeys {
 }
 
 impl QueueKeys {
+    /// Returns the keys of a queue, or an error for an invalid name.
     pub fn of(name: &str) -> Result<Self> {
         check_stored_name(name)?;
         let folder = |folder| Folder(format!("{name}/{folder}/"));
@@ -88,6 +94,7 @@ pub fn new_id() -> String {
 pub struct Attempts {
     /// Earliest time of the next delivery. It is the first field of the JSON, so the store can sort by it.
     pub due_ms: i64,
+    /// Number of deliveries.
     pub count: u32,
     /// Time of the first delivery.
     pub since_ms: i64,
@@ -136,6 +143,7 @@ impl Attempts {
         Self { receiver: None, crashes: 0, is_isolated: false, ..self }
     }
 
+    /// Returns the write that stores the record.
     pub fn put(&self, key: Bytes) -> Put {
         Put::new(key, serde_json::to_vec(self).expect("a record consists of numbers and text"))
     }

@@ -242,4 +242,3 @@ pub fn read(kv: &KeyValue) -> Option<Instance> {
     let id = names.next()?;
     Instance::read(namespace, service, id, kv)
 }
-

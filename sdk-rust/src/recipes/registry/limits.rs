@@ -124,7 +124,8 @@ pub(super) fn extra_bytes(instance: &Instance, record: &[u8]) -> usize {
 mod tests {
     use proptest::prelude::*;
 
-    use super::super::{Health, read};
+    use super::super::Health;
+    use super::super::layout::read;
     use super::*;
 
     fn around(limit: usize) -> impl Strategy<Value = usize> {

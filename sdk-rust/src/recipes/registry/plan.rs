@@ -43,7 +43,7 @@ impl WorkerState {
         let Some(kv) = stored else { return Plan::Create };
         let Some(mut record) = self.shared_record(kv, now_ms) else {
             // An orphan is a registered record whose lease a later `put` has removed, so it would never expire.
-            let is_orphaned = super::read(kv).is_some_and(|instance| instance.is_orphaned(kv.lease));
+            let is_orphaned = super::layout::read(kv).is_some_and(|instance| instance.is_orphaned(kv.lease));
             return if is_orphaned { Plan::Create } else { Plan::Conflict };
         };
 

@@ -18,6 +18,7 @@ const BEST_FIRST: [Health; 6] =
 
 /// The stored form of a [`Registration`](super::Registration). Callers of the service read only `instance`.
 #[derive(Clone, Debug, PartialEq)]
+#[allow(missing_docs)]
 pub struct Record {
     pub instance: Instance,
     /// The instance id of the registering client, which may differ from `instance.id`.
@@ -43,7 +44,7 @@ impl Record {
     /// Decodes a key below `services/`. Returns `None` unless it has an intact list of workers, which the records of
     /// agents and of other clients lack.
     pub fn read(kv: &KeyValue) -> Option<Self> {
-        let instance = super::read(kv)?;
+        let instance = super::layout::read(kv)?;
         let record = limits::parse(&kv.value)?;
         let fields = &record["Metadata"];
 

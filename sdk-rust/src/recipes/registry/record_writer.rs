@@ -192,7 +192,8 @@ impl RecordWriter {
     }
 
     fn conflict(&self) -> Error {
-        let other = self.stored.as_ref().and_then(super::read).map(|other| other.addr()).unwrap_or_default();
+        let other =
+            self.stored.as_ref().and_then(super::layout::read).map(|other| other.addr()).unwrap_or_default();
         let text = format!(
             "another instance is registered under this id, give each server its own id or FOLKMOOT_INSTANCE_ID \
              key={:?} address={:?} other_address={other:?}",

@@ -27,6 +27,7 @@ pub(super) enum Detail {
 
 /// The number of instances in each state of health.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+#[allow(missing_docs)]
 pub struct HealthCounts {
     pub up: usize,
     pub degraded: usize,
@@ -51,6 +52,7 @@ impl HealthCounts {
 
 /// A service with the number, the health, the versions and the zones of its instances.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+#[allow(missing_docs)]
 pub struct ServiceSummary {
     pub namespace: String,
     pub name: String,

@@ -14,6 +14,7 @@ use crate::os;
 /// It is stored as the string `<id> <lease> <pid>@<pid namespace> <health> [<reason>]`. An object for each worker would
 /// exceed the limits within which readers parse a record.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[allow(missing_docs)]
 pub struct Worker {
     /// Random, and the same in all sessions of a registration.
     pub id: String,

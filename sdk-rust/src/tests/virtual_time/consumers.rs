@@ -12,12 +12,12 @@ use proptest::test_runner::RngSeed;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::queue_keys::{count, dead_letters, last_error};
 use super::{SECOND, connect, run};
 use crate::client::Client;
 use crate::error::ErrorKind;
 use crate::recipes::message_queue::{ConsumedMessage, ReceiveOptions};
 use crate::virtual_store as store;
-use super::queue_keys::{count, dead_letters, last_error};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -124,7 +124,7 @@ async fn run_process(
         Ok(())
     };
     let until_empty = async {
-        while count(&admin, "items").await > 0 {
+        while count(admin, "items").await > 0 {
             sleep(SECOND).await;
         }
     };

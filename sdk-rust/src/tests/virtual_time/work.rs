@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
 
+use super::queue_keys::{count, dead_letters};
 use super::{SECOND, connect, run};
 use crate::error::ErrorKind;
 use crate::recipes::job::{JobOptions, MissedTicks, RunState, Tick};
 use crate::recipes::message_queue::{ConsumedMessage, ReceiveOptions};
 use crate::virtual_store::{self as store, Fault, outage};
-use super::queue_keys::{count, dead_letters};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 const HOUR: Duration = Duration::from_secs(60 * 60);
@@ -281,7 +281,10 @@ fn q_2_q_4_a_message_that_fails_for_an_hour_costs_little_and_is_set_aside_later(
 
         timeout(HOUR / 2, client.consume_with("q", options, &work)).await.unwrap_err();
         let [(value, dead)] = &dead_letters(&client).await[..] else { panic!("expected one dead letter") };
-        assert_eq!((value.len(), dead.count, dead.error.as_deref()), (MESSAGE_BYTES, 25, Some("no database")));
+        assert_eq!(
+            (value.len(), dead.count, dead.error.as_deref()),
+            (MESSAGE_BYTES, 25, Some("no database"))
+        );
     });
 }
 

@@ -11,7 +11,8 @@ use tokio::time::sleep;
 use super::{SECOND, STORE_FAULTS, connect, run};
 use crate::client::Client;
 use crate::kv::{KeyValue, Put, Txn};
-use crate::recipes::registry::{Health, Instance, OnConflict, Record, Registration, RegistrationEvent};
+use crate::recipes::registry::record::Record;
+use crate::recipes::registry::{Health, Instance, OnConflict, Registration, RegistrationEvent};
 use crate::session::Session;
 use crate::virtual_store::{self as store, Fault, outage};
 

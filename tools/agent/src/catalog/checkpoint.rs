@@ -1,7 +1,7 @@
 //! Tests whether the store still has the cached records of a service, without reading them.
 
-use folkmoot_client::{Client, Compare, Get, Is, KeyValue, Keys, Result, Txn};
 use folkmoot_client::unstable::PrefixView;
+use folkmoot_client::{Client, Compare, Get, Is, KeyValue, Keys, Result, Txn};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 
-use folkmoot_client::recipes::registry::Health;
 use folkmoot_client::Client;
+use folkmoot_client::recipes::registry::Health;
 use folkmoot_client::unstable::PrefixView;
 use futures_util::future::{join_all, select_all};
 use parking_lot::Mutex;

@@ -5,11 +5,11 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
+use folkmoot_client::recipes::registry::Instance;
 use folkmoot_client::unstable::registry::ServiceView;
 use folkmoot_client::unstable::registry::spellings::{self, Spellings};
-use folkmoot_client::recipes::registry::Instance;
-use folkmoot_client::{Client, ErrorKind, Get, KeyValue};
 use folkmoot_client::unstable::{PrefixView, ViewEvent};
+use folkmoot_client::{Client, ErrorKind, Get, KeyValue};
 use futures_util::{StreamExt as _, stream};
 use rand::seq::SliceRandom as _;
 use tokio::sync::Semaphore;

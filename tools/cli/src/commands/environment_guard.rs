@@ -3,8 +3,8 @@
 use std::io::{self, IsTerminal as _};
 
 use clap::Args;
-use folkmoot_client::{Client, Get, Keys};
 use folkmoot_client::unstable::environments;
+use folkmoot_client::{Client, Get, Keys};
 
 use crate::conventions::conventions;
 use crate::failure::{Failure, Result};

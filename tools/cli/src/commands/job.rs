@@ -1,11 +1,11 @@
 //! The operator's view of scheduled jobs: `job`.
 
 use clap::{Args, Subcommand};
-use folkmoot_client::{Client, ErrorKind, JobRun, RecipeKind, RunState, ticks_after};
+use folkmoot_admin::jobs;
 use folkmoot_client::unstable::jobs::JobStatus;
+use folkmoot_client::{Client, ErrorKind, JobRun, RecipeKind, RunState, ticks_after};
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
-use folkmoot_admin::jobs;
 
 use super::catalog::recipe_names;
 use crate::context::Context;

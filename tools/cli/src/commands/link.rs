@@ -4,8 +4,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{ArgGroup, Args, Subcommand};
-use folkmoot_client::unstable::{GetOptions, Pages};
 use folkmoot_client::unstable::registry::Layout;
+use folkmoot_client::unstable::{GetOptions, Pages};
 use folkmoot_client::{Client, Keys};
 use folkmoot_kubernetes::{Access, Api, namespace_of_this_pod};
 use folkmoot_link::{Direction, Kubernetes, LINKS_PREFIX, Link, Status, Trust};

@@ -7,8 +7,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
 use clap::{Args, Subcommand};
-use folkmoot_client::{Client, ErrorKind, RecipeKind};
 use folkmoot_admin::queues::{self, MessageState, MessageStatus, QueueStatus};
+use folkmoot_client::{Client, ErrorKind, RecipeKind};
 use serde_json::{Value, json};
 
 use super::catalog::recipe_names;
@@ -112,7 +112,8 @@ impl QueueArgs {
             QueueCommand::List { prefix } => print_queues(context, store, prefix).await,
             QueueCommand::Show(args) => args.print(context, store).await,
             QueueCommand::Retry(selection) => {
-                let retry = |id: Bytes| async move { queues::retry_message(&store, &selection.name, &id).await };
+                let retry =
+                    |id: Bytes| async move { queues::retry_message(store, &selection.name, &id).await };
                 selection.change(context, store, "retried", retry).await
             }
             QueueCommand::Enqueue { name, value } => {
@@ -124,19 +125,20 @@ impl QueueArgs {
                 context.printer.print(|| plain::lines([&id]), || json!({ "id": id }))
             }
             QueueCommand::Purge { name } => {
-                let count = queues::purge(&store, name).await?;
+                let count = queues::purge(store, name).await?;
                 context
                     .printer
                     .print(|| plain::lines([format!("{count} deleted")]), || json!({ "deleted": count }))
             }
             QueueCommand::Delete(Selection { name, ids, dead: false }) if ids.is_empty() => {
-                queues::delete(&store, name).await?;
+                queues::delete(store, name).await?;
                 context
                     .printer
                     .print(|| plain::lines([format!("Queue {name} deleted")]), || json!({ "queue": name }))
             }
             QueueCommand::Delete(selection) => {
-                let delete = |id: Bytes| async move { queues::delete_message(&store, &selection.name, &id).await };
+                let delete =
+                    |id: Bytes| async move { queues::delete_message(store, &selection.name, &id).await };
                 selection.change(context, store, "deleted", delete).await
             }
         }
@@ -155,11 +157,11 @@ impl Selection {
         let mut ids: Vec<Bytes> = self.ids.iter().cloned().map(Bytes::from).collect();
         // A mistyped id must change nothing.
         for id in &ids {
-            queues::message_status(&store, &self.name, id).await?;
+            queues::message_status(store, &self.name, id).await?;
         }
         if self.dead {
             let no_limit = 0;
-            ids = queues::dead_letter_ids(&store, &self.name, no_limit).await?;
+            ids = queues::dead_letter_ids(store, &self.name, no_limit).await?;
         }
 
         let count = ids.len();
@@ -180,7 +182,7 @@ impl ShowArgs {
     async fn print(&self, context: &Context, store: &Client) -> Result<()> {
         let name = &self.name;
         if let Some(id) = &self.id {
-            let message = queues::message_status(&store, name, id.as_bytes()).await?;
+            let message = queues::message_status(store, name, id.as_bytes()).await?;
             if context.printer.is_table() {
                 return context.printer.print_list(
                     MESSAGE_TITLES,
@@ -193,9 +195,9 @@ impl ShowArgs {
             return context.printer.print(|| message.value.to_vec(), || document);
         }
 
-        let mut ids = queues::dead_letter_ids(&store, name, self.limit).await?;
-        ids.extend(queues::message_ids(&store, name, self.limit).await?);
-        let QueueStatus { messages, dead, .. } = queues::status(&store, name).await?;
+        let mut ids = queues::dead_letter_ids(store, name, self.limit).await?;
+        ids.extend(queues::message_ids(store, name, self.limit).await?);
+        let QueueStatus { messages, dead, .. } = queues::status(store, name).await?;
         if ids.is_empty() {
             note_with_environment(&format!(
                 "queue is empty, `folkmoot queue list{}` shows all queues; name={name:?}",
@@ -210,7 +212,7 @@ impl ShowArgs {
         let mut rows = Vec::new();
         let mut documents = Vec::new();
         for id in ids {
-            let message = match queues::message_status(&store, name, &id).await {
+            let message = match queues::message_status(store, name, &id).await {
                 // It was acknowledged meanwhile.
                 Err(error) if error.kind() == ErrorKind::NotFound => continue,
                 message => message?,
@@ -228,7 +230,7 @@ async fn print_queues(context: &Context, store: &Client, prefix: &str) -> Result
     let mut rows = Vec::new();
     let mut documents = Vec::new();
     for name in recipe_names(store, prefix, RecipeKind::Queue).await? {
-        let QueueStatus { messages, held, retrying, dead } = match queues::status(&store, &name).await {
+        let QueueStatus { messages, held, retrying, dead } = match queues::status(store, &name).await {
             Err(error) if error.kind() == ErrorKind::PermissionDenied => {
                 note(&format!("queue is not listed: {}; name={name:?}", error.message()));
                 continue;

@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
 use folkmoot_agent::checks::exit_reason;
-use folkmoot_client::recipes::registry::{Health, Instance, OnConflict, Registration, RegistrationEvent, Registry, ServiceEvent, Subscription};
+use folkmoot_client::recipes::registry::{
+    Health, Instance, OnConflict, Registration, RegistrationEvent, Registry, ServiceEvent, Subscription,
+};
 use folkmoot_client::unstable::registry::{HostMaintenance, MaintenanceRequest, ServiceSummary};
 use folkmoot_oncall::{Subject, notes};
 use serde_json::{Value, json as value};

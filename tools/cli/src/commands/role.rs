@@ -7,7 +7,10 @@ use clap::{Args, Subcommand, ValueEnum};
 use folkmoot_client::{Client, Keys};
 use folkmoot_proto::authpb::Permission;
 use folkmoot_proto::authpb::permission::Type;
-use folkmoot_proto::etcdserverpb::{AuthRoleAddRequest, AuthRoleDeleteRequest, AuthRoleGetRequest, AuthRoleGetResponse, AuthRoleGrantPermissionRequest, AuthRoleListRequest, AuthRoleRevokePermissionRequest, ResponseHeader};
+use folkmoot_proto::etcdserverpb::{
+    AuthRoleAddRequest, AuthRoleDeleteRequest, AuthRoleGetRequest, AuthRoleGetResponse,
+    AuthRoleGrantPermissionRequest, AuthRoleListRequest, AuthRoleRevokePermissionRequest, ResponseHeader,
+};
 
 use super::kv::{AllKeysArgs, IntervalArgs};
 use super::permit::PermitArgs;

@@ -3,11 +3,11 @@
 use std::io::{self, IsTerminal as _};
 
 use clap::Args;
-use folkmoot_client::recipes::registry::DEFAULT_NAMESPACE;
 use folkmoot_admin::service_access::{Existing, ServiceAccess};
+use folkmoot_client::recipes::registry::DEFAULT_NAMESPACE;
 use folkmoot_client::{Client, ErrorKind};
-use folkmoot_oncall::{Scope, Subject};
 use folkmoot_oncall::service::{self, Retirement};
+use folkmoot_oncall::{Scope, Subject};
 use serde_json::json;
 use tokio::time::Instant;
 

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use clap::Args;
-use folkmoot_client::unstable::config::{ReaderCounts, Setting};
 use folkmoot_client::recipes::config::Release;
+use folkmoot_client::unstable::config::{ReaderCounts, Setting};
 use folkmoot_client::unstable::registry::HealthCounts;
 use folkmoot_client::{Client, ErrorKind};
-use folkmoot_oncall::{Scope, Subject, SubjectKind};
 use folkmoot_oncall::service::{self, Election, Node, Summary};
 use folkmoot_oncall::timeline::{self, Event, EventKind, Query};
+use folkmoot_oncall::{Scope, Subject, SubjectKind};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 use tokio::time::{Instant, timeout_at};

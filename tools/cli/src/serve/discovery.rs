@@ -6,9 +6,9 @@ use std::fmt::Display;
 use std::future;
 use std::time::Duration;
 
-use folkmoot_client::Client;
 use folkmoot_admin::discovery::{Newcomer, Step};
 use folkmoot_admin::srv_discovery::{LocalMember, Peers, Records, Target};
+use folkmoot_client::Client;
 use folkmoot_server::DataDir;
 use folkmoot_server::config::{Config, Discovery, ServiceUrl, Settings};
 

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use folkmoot_client::unstable::environments::{self, prefix_of};
 use folkmoot_admin::permissions::{self, RecipePermission};
+use folkmoot_client::unstable::environments::{self, prefix_of};
 use folkmoot_client::{Access, Client, ErrorKind, Get, Keys, Permission};
 use folkmoot_proto::etcdserverpb::{AuthRoleRevokePermissionRequest, AuthenticateRequest};
 use folkmoot_proto::folkmootpb::WhoAmIResponse;

@@ -7,7 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher as _};
 
 use bytes::Bytes;
-use folkmoot_client::recipes::config::{Config, ItemChange, Lookup, NameKind, Publish, Release, ReleaseAction, Secrets};
+use folkmoot_client::recipes::config::{
+    Config, ItemChange, Lookup, NameKind, Publish, Release, ReleaseAction, Secrets,
+};
 use folkmoot_client::unstable::config::{ModelCheck, ReaderCounts, Settings, Staged};
 use folkmoot_client::{Client, ErrorKind};
 use folkmoot_oncall::describe_rejection;

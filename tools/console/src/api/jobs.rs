@@ -1,10 +1,10 @@
 //! Scheduled jobs and their runs.
 
+use folkmoot_admin::jobs;
 use folkmoot_client::unstable::jobs::JobStatus;
 use folkmoot_client::{RecipeKind, ticks_after};
 use serde::Deserialize;
 use serde_json::{Value, json};
-use folkmoot_admin::jobs;
 
 use super::states::{Filter, Names, States};
 use super::{now_ms, short};

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use folkmoot_client::{Client, Compare, Contender, ErrorKind, Is, LockStatus};
 use folkmoot_client::unstable::environments;
+use folkmoot_client::{Client, Compare, Contender, ErrorKind, Is, LockStatus};
 use folkmoot_oncall::instance::holder_of;
 use futures_util::{StreamExt as _, stream};
 use serde::Deserialize;

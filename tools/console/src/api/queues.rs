@@ -2,9 +2,9 @@
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
+use folkmoot_admin::queues::{self, MessageState, MessageStatus, QueueStatus};
 use folkmoot_client::unstable::{is_over_limit, limit_reads};
 use folkmoot_client::{ErrorKind, RecipeKind};
-use folkmoot_admin::queues::{self, MessageState, MessageStatus, QueueStatus};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -27,7 +27,7 @@ fn counts(QueueStatus { messages, held, retrying, dead }: QueueStatus) -> Value 
 /// Returns the queues, each with its message counts.
 pub async fn list(caller: &Caller, filter: Filter) -> Result<States> {
     let store = &caller.store()?;
-    let read = |name: String| async move { queues::status(&store, &name).await.map(counts) };
+    let read = |name: String| async move { queues::status(store, &name).await.map(counts) };
     Names::of_recipes(store, &filter, RecipeKind::Queue).await?.states(read).await
 }
 

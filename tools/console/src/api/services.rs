@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use folkmoot_client::unstable::CATALOG_PREFIX;
 use folkmoot_client::recipes::registry::{Health, Instance};
+use folkmoot_client::unstable::CATALOG_PREFIX;
 use folkmoot_client::unstable::registry::{self, HealthCounts, HostMaintenance, MaintenanceRequest};
 use folkmoot_oncall::problems::Services;
 use folkmoot_oncall::{Scope, Subject};

@@ -1,7 +1,7 @@
 //! Lists of jobs, queues and configurations: the first names that match a filter, each with its state.
 
-use folkmoot_client::unstable::{is_over_limit, limit_reads, CATALOG_PREFIX};
 use folkmoot_client::unstable::decode::recorded_recipe;
+use folkmoot_client::unstable::{CATALOG_PREFIX, is_over_limit, limit_reads};
 use folkmoot_client::{Client, ErrorKind, RecipeKind};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use serde::{Deserialize, Serialize};

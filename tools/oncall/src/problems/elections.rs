@@ -7,10 +7,10 @@
 
 use std::collections::BTreeMap;
 
+use folkmoot_admin::history::{self, Deletions};
 use folkmoot_client::unstable::decode::Process;
 use folkmoot_client::unstable::{CATALOG_PREFIX, KeyChange};
 use folkmoot_client::{Get, Keys, RecipeKind, Result};
-use folkmoot_admin::history::{self, Deletions};
 
 use super::leaders::Leaders;
 use super::tracked::Departure;
@@ -85,7 +85,7 @@ impl Elections {
         let Some(first) = ranges.first() else { return Ok(()) };
         let from_revision = match self.next_revision {
             Some(revision) => revision,
-            None => history::revision_since(&round.client, first, round.now_ms - millis(CRASH_MEMORY)).await?,
+            None => history::revision_since(round.client, first, round.now_ms - millis(CRASH_MEMORY)).await?,
         };
 
         for keys in &ranges {

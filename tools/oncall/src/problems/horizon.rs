@@ -6,9 +6,9 @@
 
 use std::collections::BTreeMap;
 
+use folkmoot_admin::history;
 use folkmoot_client::{Client, Keys, Result};
 use jiff::Timestamp;
-use folkmoot_admin::history;
 
 use super::{Problem, ProblemKind, has_lasted, is_outage};
 use crate::notes::Notes;
@@ -131,7 +131,7 @@ impl Horizon {
 
 /// Requests the compacted revision; 0 if the history is complete, and on etcd.
 pub(super) async fn compact_revision(client: &Client) -> Result<i64> {
-    match history::compact_revision(&client).await {
+    match history::compact_revision(client).await {
         Err(error) if error.is_unsupported_by_store() => Ok(0),
         revision => revision,
     }

@@ -6,10 +6,10 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
+use folkmoot_admin::history;
 use folkmoot_client::unstable::{ChangeCursor, KeyChange};
 use folkmoot_client::{Client, Keys, Result};
 use tokio::time::{Instant, timeout_at};
-use folkmoot_admin::history;
 
 use super::{PROBLEMS_PER_KIND_MAX, Problem, ProblemKind, Round, has_lasted, is_outage, millis};
 use crate::notes::{FLAPPING_THRESHOLD_MAX, Notes};
@@ -307,7 +307,7 @@ impl Search {
 
     async fn rewind(&mut self, client: &Client, keys: &Keys, from_ms: i64, lookback_ms: i64) -> Result<()> {
         let begins_ms = from_ms.saturating_sub(lookback_ms).max(1);
-        let revision = history::revision_since(&client, keys, begins_ms).await?;
+        let revision = history::revision_since(client, keys, begins_ms).await?;
         // Imported revisions have no time, so no lookback reaches them.
         let first_revision = if begins_ms == 1 { FIRST_WRITE } else { revision };
         let trace = Trace::new(self.limits, begins_ms);

@@ -1,7 +1,7 @@
 //! The index of recipes, with the notes of operators.
 
-use folkmoot_client::unstable::{GetOptions, CATALOG_PREFIX, Pages};
 use folkmoot_client::unstable::decode::{Process, recorded_recipe, stalled_since_ms};
+use folkmoot_client::unstable::{CATALOG_PREFIX, GetOptions, Pages};
 use folkmoot_client::{Client, Error, ErrorKind, Get, Keys, RecipeKind, Result};
 
 use super::open::OpenProblems;

@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use folkmoot_admin::history;
 use folkmoot_client::unstable::decode::Process;
 use folkmoot_client::unstable::{CATALOG_PREFIX, ChangeCursor, KeyChange};
 use folkmoot_client::{Keys, Result};
-use folkmoot_admin::history;
 
 use super::incidents::{Change, FLAPS_MIN, Incidents, Point, is_looping};
 use super::{Problem, ProblemKind, Round, millis};
@@ -102,7 +102,7 @@ impl Leaders {
         let Some(first) = ranges.first() else { return Ok(()) };
         let mut cursor = match self.cursor {
             Some(cursor) => cursor,
-            None => history::revision_since(&round.client, first, begins_ms).await?.into(),
+            None => history::revision_since(round.client, first, begins_ms).await?.into(),
         };
 
         while cursor.revision <= round.revision {

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use folkmoot_client::unstable::{GetOptions, Pages};
 use folkmoot_client::Result;
+use folkmoot_client::unstable::{GetOptions, Pages};
 use folkmoot_link::{LINKS_PREFIX, Status};
 
 use super::index::too_large;

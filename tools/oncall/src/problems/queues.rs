@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use folkmoot_admin::queues::{self, MessageStatus};
 use folkmoot_client::unstable::decode::Process;
 use folkmoot_client::unstable::state::{KeyAt, QueueState};
 use folkmoot_client::{Client, ErrorKind, RecipeKind, Result};
-use folkmoot_admin::queues::{self, MessageStatus};
 use serde_json::Value;
 
 use super::tracked::{Entry, Stopwatch, Tracked, counted, has_elapsed, recorded, run_lookups, time_of};
@@ -130,7 +130,7 @@ async fn read_deliveries(
     }
 
     let since_ms = time_of(client, arrival).await?;
-    match queues::message_status(&client, name, id).await {
+    match queues::message_status(client, name, id).await {
         Ok(message) => Ok(Deliveries {
             since_ms: since_ms.or(message.since_ms),
             attempts: message.attempts,

@@ -1,11 +1,10 @@
 //! Releases that were rejected, readers that lag, and rollouts that were forgotten.
 
 use std::collections::BTreeSet;
-use std::ops::Bound;
 use std::time::Duration;
 
-use folkmoot_client::unstable::{limit_reads, KeyChange, Pages};
 use folkmoot_client::unstable::state::{ConfigState, ReleaseFailure};
+use folkmoot_client::unstable::{KeyChange, Pages};
 use folkmoot_client::{Client, Get, Keys, Result};
 use folkmoot_diagnosis::Remedy;
 
@@ -290,9 +289,9 @@ fn unbound_secrets(subject: &Subject, config: &ConfigState) -> Problem {
 
 #[cfg(test)]
 mod tests {
+    use folkmoot_client::unstable::RevisionMeta;
     use folkmoot_client::unstable::state::RecipeState as _;
     use folkmoot_client::{GetResponse, KeyValue};
-    use folkmoot_client::unstable::RevisionMeta;
 
     use super::ProblemKind::{ReadersLag, ReleaseRejected, RolloutForgotten};
     use super::*;

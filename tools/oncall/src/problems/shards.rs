@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use folkmoot_client::unstable::KeyChange;
 use folkmoot_client::unstable::decode::Process;
 use folkmoot_client::unstable::state::ShardsState;
 use folkmoot_client::{Client, Keys, RecipeKind, Result};
-use folkmoot_client::unstable::KeyChange;
 
 use super::tracked::{
     Departure, Entry, Stopwatch, Tracked, changed_keys, counted, has_elapsed, recorded, run_lookups, time_of,

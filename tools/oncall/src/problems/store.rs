@@ -8,14 +8,14 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use folkmoot_client::unstable::environments::{PREFIX, split};
+use folkmoot_admin::history;
 use folkmoot_client::unstable::ChangeCursor;
+use folkmoot_client::unstable::environments::{PREFIX, split};
 use folkmoot_client::{Client, ErrorKind, Keys, Result};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use jiff::Timestamp;
 use tokio::time::{Instant, timeout_at};
-use folkmoot_admin::history;
 
 use super::horizon::compact_revision;
 use super::tracked::{changed_keys, counted};
@@ -320,7 +320,7 @@ impl Others {
         // The scans begin their windows later, so these lie within this one.
         let window = ProblemKind::ServiceFlapping.default_threshold();
         let begins_ms = Timestamp::now().as_millisecond() - millis(window);
-        let first = history::revision_since(&store, &ranges[0], begins_ms).await?;
+        let first = history::revision_since(store, &ranges[0], begins_ms).await?;
         // The revision 0 stands for facts that were never read.
         let before = (first - 1).max(1);
         let mut last_changes = BTreeMap::from_iter(self.parts.keys().map(|name| (name.clone(), before)));

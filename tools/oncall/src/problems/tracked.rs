@@ -7,12 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use folkmoot_client::unstable::{limit_reads, ChangeCursor, KeyChange};
+use folkmoot_admin::history::{self, Deletions};
 use folkmoot_client::unstable::state::{KeyAt, RecipeState};
+use folkmoot_client::unstable::{ChangeCursor, KeyChange, limit_reads};
 use folkmoot_client::{Client, Error, ErrorKind, Keys, RecipeKind, Result, Txn};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use folkmoot_admin::history::{self, Deletions};
 
 use super::{Problem, ProblemKind, Round, is_outage};
 use crate::subject::{Subject, SubjectKind};
@@ -365,7 +365,7 @@ impl Departure {
 /// Returns the time of a change; `None` without one, and on etcd.
 pub(super) async fn time_of(client: &Client, change: Option<&KeyAt>) -> Result<Option<i64>> {
     let Some(change) = change else { return Ok(None) };
-    Ok(history::revision_meta(&client, &change.key, change.revision).await?.and_then(|meta| meta.time_ms))
+    Ok(history::revision_meta(client, &change.key, change.revision).await?.and_then(|meta| meta.time_ms))
 }
 
 /// Measures for how long a scan has seen the same condition. It stands in for times that the store does not have.

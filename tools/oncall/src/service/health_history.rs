@@ -3,11 +3,11 @@
 use std::collections::HashMap;
 
 use bytes::Bytes;
-use folkmoot_client::unstable::{GetOptions, ChangeCursor, KeyChange, Pages, registry};
+use folkmoot_admin::history;
 use folkmoot_client::recipes::registry::Health;
+use folkmoot_client::unstable::{ChangeCursor, GetOptions, KeyChange, Pages, registry};
 use folkmoot_client::{Client, Keys, Result};
 use serde::Serialize;
-use folkmoot_admin::history;
 
 use super::health_for_callers;
 use crate::ending::{self, Ending};
@@ -72,8 +72,8 @@ impl HealthHistory {
     /// `is_unsupported_by_store` on etcd, which records no times.
     pub async fn read(client: &Client, service: &Subject, since_ms: i64, now_ms: i64) -> Result<Self> {
         let keys = Keys::prefix(service.prefix().unwrap_or_default());
-        let first = history::revision_since(&client, &keys, since_ms).await?;
-        let oldest_readable = history::compact_revision(&client).await?.max(FIRST_REVISION);
+        let first = history::revision_since(client, &keys, since_ms).await?;
+        let oldest_readable = history::compact_revision(client).await?.max(FIRST_REVISION);
         let start = (first - 1).max(oldest_readable);
 
         let mut replay = Replay::new(EXACT_MAX, (now_ms - since_ms) / INTERVALS);

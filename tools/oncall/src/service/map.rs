@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use folkmoot_client::recipes::registry::Instance;
 use folkmoot_client::unstable::GetOptions;
 use folkmoot_client::unstable::registry::{self, HealthCounts, Layout, Record};
-use folkmoot_client::recipes::registry::Instance;
 use folkmoot_client::{Client, KeyValue, Result};
 use serde::Serialize;
 use tokio::time::Instant;

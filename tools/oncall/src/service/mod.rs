@@ -9,12 +9,12 @@ mod map;
 mod parts;
 mod retirement;
 
-use folkmoot_client::unstable::decode::{ElectionRecord, Process};
 use folkmoot_client::recipes::registry::{Health, Instance};
-use folkmoot_client::unstable::registry::HealthCounts;
 use folkmoot_client::unstable::CATALOG_PREFIX;
-use folkmoot_client::{Client, Error, Result};
+use folkmoot_client::unstable::decode::{ElectionRecord, Process};
 use folkmoot_client::unstable::jobs::JobStatus;
+use folkmoot_client::unstable::registry::HealthCounts;
+use folkmoot_client::{Client, Error, Result};
 use futures_util::{StreamExt as _, stream};
 use serde::Serialize;
 use tokio::time::Instant;

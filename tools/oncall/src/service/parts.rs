@@ -5,14 +5,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use folkmoot_client::unstable::{GetOptions, CATALOG_PREFIX};
+use folkmoot_admin::history::Deletions;
+use folkmoot_client::recipes::registry::Instance;
 use folkmoot_client::unstable::decode::{ElectionRecord, Process, declared_by, recorded_recipe};
 use folkmoot_client::unstable::registry::{self, HealthCounts, Record};
-use folkmoot_client::recipes::registry::Instance;
+use folkmoot_client::unstable::{CATALOG_PREFIX, GetOptions};
 use folkmoot_client::{Client, KeyValue, RecipeKind, Result};
 use futures_util::{StreamExt as _, stream};
 use tokio::time::Instant;
-use folkmoot_admin::history::Deletions;
 
 use crate::scope::Scope;
 use crate::search::{NAMES_MAX, attempt, for_each_key, keys_only, namespaces_with_readers, push_within};

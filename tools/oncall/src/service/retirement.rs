@@ -9,13 +9,13 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
+use folkmoot_admin::jobs;
 use folkmoot_client::kv::{Compare, Is};
 use folkmoot_client::recipes::registry::DEFAULT_NAMESPACE;
 use folkmoot_client::unstable::CATALOG_PREFIX;
 use folkmoot_client::{Client, Delete, Error, ErrorKind, Get, KeyValue, Keys, Result, Txn};
 use serde::Serialize;
 use tokio::time::Instant;
-use folkmoot_admin::jobs;
 
 use super::parts::own_prefix;
 use super::{Node, Parts, ServiceMap, problems_of};
@@ -252,7 +252,7 @@ impl Removal {
     /// `FailedPrecondition` if a process has begun to use it.
     pub async fn apply(&self, client: &Client) -> Result<()> {
         match self {
-            Self::Job { name } => jobs::delete(&client, name).await,
+            Self::Job { name } => jobs::delete(client, name).await,
             Self::Config { name } => client.config(name).delete(false).await,
             Self::Keys { prefix, .. } => {
                 let delete = if_unused(prefix).and_then(Delete::new(Keys::prefix(&**prefix)));

@@ -3,8 +3,8 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use folkmoot_client::{Client, Error, ErrorKind, Result};
 use folkmoot_client::unstable::{KeyChange, RevisionMeta};
+use folkmoot_client::{Client, Error, ErrorKind, Result};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 

@@ -1,9 +1,9 @@
 //! Reads the store's history in whole revisions, across compactions and restorations.
 
+use folkmoot_admin::history;
 use folkmoot_client::unstable::{ChangeCursor, KeyChange};
 use folkmoot_client::{Client, Error, ErrorKind, Get, Header, Keys, Result};
 use serde::{Deserialize, Serialize};
-use folkmoot_admin::history;
 
 use super::event::{Event, now_ms};
 use super::lookups::Lookups;
@@ -76,7 +76,7 @@ impl History {
     /// Begins at a time. Fails on etcd.
     pub async fn since(client: &Client, selection: Selection, since_ms: i64) -> Result<Self> {
         let revision = match selection.readable_key() {
-            Some(key) => history::revision_since(&client, &key, since_ms).await?,
+            Some(key) => history::revision_since(client, &key, since_ms).await?,
             None => FIRST_CHANGE,
         };
         let cluster_id = client.cluster_id();

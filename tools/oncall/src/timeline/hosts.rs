@@ -1,7 +1,7 @@
 //! The events of hosts. Performs no I/O.
 
-use folkmoot_client::unstable::KeyChange;
 use folkmoot_client::recipes::registry::Health;
+use folkmoot_client::unstable::KeyChange;
 
 use super::event::{Event, EventKind};
 use super::instances::state;

@@ -1,7 +1,7 @@
 //! The events of instances. Performs no I/O.
 
-use folkmoot_client::unstable::KeyChange;
 use folkmoot_client::recipes::registry::{Health, Instance};
+use folkmoot_client::unstable::KeyChange;
 
 use super::event::{Event, EventKind, detail, with_detail};
 use crate::ending::{self, Ending};

@@ -2,9 +2,9 @@
 
 use std::collections::HashSet;
 
+use folkmoot_client::unstable::KeyChange;
 use folkmoot_client::unstable::decode::{DeadLetter, JobKey};
 use folkmoot_client::{JobRun, RunState};
-use folkmoot_client::unstable::KeyChange;
 
 use super::event::{Event, EventKind, detail, with_detail};
 use super::lookups::Lookups;

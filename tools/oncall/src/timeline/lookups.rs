@@ -3,9 +3,9 @@
 use std::collections::{HashMap, HashSet};
 
 use bytes::Bytes;
+use folkmoot_client::unstable::KeyChange;
 use folkmoot_client::unstable::decode::{JobKey, candidate_key};
 use folkmoot_client::{Client, Get, KeyValue, Result};
-use folkmoot_client::unstable::KeyChange;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 
 use super::event::detail;

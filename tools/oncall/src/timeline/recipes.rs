@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use folkmoot_client::unstable::decode::{DeadLetter, JobKey, candidate_key, stalled_since_ms};
-use folkmoot_client::{Client, Get, Keys, Result};
 use folkmoot_client::unstable::{KeyChange, Pages};
+use folkmoot_client::{Client, Keys, Result};
 
 use super::event::{Event, EventKind};
 use super::lookups::{KeyAt, Lookups, read_candidates, read_leases};

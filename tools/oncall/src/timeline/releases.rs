@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use folkmoot_client::recipes::config::{Release, ReleaseKind};
-use folkmoot_client::unstable::decode::ConfigKey;
-use folkmoot_client::unstable::KeyChange;
 use folkmoot_client::KeyValue;
+use folkmoot_client::recipes::config::{Release, ReleaseKind};
+use folkmoot_client::unstable::KeyChange;
+use folkmoot_client::unstable::decode::ConfigKey;
 
 use super::event::{Event, EventKind, detail, with_detail};
 use crate::scope::Scope;

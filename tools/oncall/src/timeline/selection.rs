@@ -1,7 +1,7 @@
 //! Decides which ranges are read: those of the selected subjects, within the scope. Performs no I/O.
 
-use folkmoot_client::unstable::decode::recorded_recipe;
 use folkmoot_client::unstable::CATALOG_PREFIX;
+use folkmoot_client::unstable::decode::recorded_recipe;
 use folkmoot_client::{Keys, RecipeKind};
 
 use crate::scope::Scope;

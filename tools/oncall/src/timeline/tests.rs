@@ -1,8 +1,8 @@
 //! Tests of the parts without I/O: changes go in, and sentences come out.
 
 use bytes::Bytes;
-use folkmoot_client::unstable::{KeyChange, MemberEvent, RevisionMeta};
 use folkmoot_client::Keys;
+use folkmoot_client::unstable::{KeyChange, MemberEvent, RevisionMeta};
 use proptest::prelude::*;
 use serde_json::json;
 

@@ -1,7 +1,7 @@
 //! The conversions of a lenient model, such as pydantic's or zod's `coerce`.
 
-use serde_json::Value;
 use folkmoot_formats::scalars::{is_ambiguous_octal, yaml_1_2};
+use serde_json::Value;
 
 /// Returns the other values that such a model may take `value` for.
 pub(super) fn of(value: &Value) -> Vec<Value> {

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 use folkmoot_formats::item::Reading;
 use folkmoot_formats::pointers;
 use folkmoot_formats::tree::{Items, Selection};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
 
 use super::outline;
 use crate::error::{Error, Result};
@@ -149,5 +149,6 @@ pub(crate) fn trees(
 ) -> Result<(Value, Value)> {
     let unnamed = String::new();
     let layers = Vec::from_iter(bases.iter().chain([own]).map(|items| (&unnamed, items)));
-    Ok(Selection::new(reading, profiles.to_vec())?.trees(&layers, |_| String::new())?)
+    let selection = Selection::new(reading, profiles.to_vec()).map_err(Error::parsing)?;
+    selection.trees(&layers, |_| String::new()).map_err(Error::parsing)
 }

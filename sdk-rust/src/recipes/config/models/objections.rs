@@ -3,14 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use serde_json::{Value, json};
 use folkmoot_formats::item::Reading;
-use folkmoot_formats::{edit, pointers};
 use folkmoot_formats::tree::{self, Items};
+use folkmoot_formats::{edit, pointers};
+use serde_json::{Value, json};
 
 use super::model::{Model, trees};
-use super::{CONVERTS, UNCHECKED, conversions};
 use super::outline::{self, describing, name_of};
+use super::{CONVERTS, UNCHECKED, conversions};
 use crate::error::Result;
 use crate::recipes::config::secrets::schema::{self, Checker, Fault, FaultKind, Walk};
 

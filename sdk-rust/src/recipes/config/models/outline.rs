@@ -2,10 +2,10 @@
 
 use std::collections::HashSet;
 
-use serde::Serialize;
-use serde_json::{Value, json};
 use folkmoot_formats::pointers;
 use folkmoot_formats::slots::written_text;
+use serde::Serialize;
+use serde_json::{Value, json};
 
 use crate::error::Result;
 use crate::recipes::config::secrets::schema::{self, Walk};
@@ -21,6 +21,7 @@ const SAFE_INTEGER_MAX: f64 = 9_007_199_254_740_991.0;
 /// The kind of control that edits a setting.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
+#[allow(missing_docs)]
 pub enum SettingKind {
     #[default]
     Text,

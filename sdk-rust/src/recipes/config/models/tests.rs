@@ -2,9 +2,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use folkmoot_formats::tree::Items;
 use proptest::prelude::*;
 use serde_json::{Value, json};
-use folkmoot_formats::tree::Items;
 
 use super::model::Model;
 use super::objections::{Audience, Objections, Trial};

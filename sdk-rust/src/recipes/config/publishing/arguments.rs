@@ -1,5 +1,7 @@
 //! The limits of a publication, and the checks that need no store.
 
+use bytes::Bytes;
+use folkmoot_formats::item;
 use folkmoot_formats::limits::CHANGE_BYTES_MAX;
 use folkmoot_formats::tree::Changes;
 
@@ -76,7 +78,7 @@ impl Publish {
         for (path, value) in changes {
             if let Some(value) = value {
                 self.config.key(path)?;
-                item::parse(path, value, item::Reading::Default)?;
+                item::parse(path, value, item::Reading::Default).map_err(Error::parsing)?;
             }
         }
         Ok(())

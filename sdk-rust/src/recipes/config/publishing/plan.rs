@@ -1,12 +1,13 @@
 //! Works out what a publication, a rollback, a promotion or an abort does to a namespace.
 
-use folkmoot_formats::tree::Items;
+use folkmoot_formats::invisible;
+use folkmoot_formats::tree::{Changes, Items};
 
 use super::publish::{Action, Publish};
 use super::rollouts;
 use crate::error::{Error, ErrorKind, Result};
 use crate::recipes::config::releases::history::Snapshot;
-use crate::recipes::config::releases::ledger::{ReleaseKind, Rollout};
+use crate::recipes::config::releases::ledger::{self, ReleaseKind, Rollout};
 use crate::recipes::config::releases::states::Track;
 use crate::recipes::config::rules::ReleaseState;
 
@@ -191,7 +192,7 @@ impl Publish {
         // An invisible character is the better explanation for a file that doesn't parse.
         if changes.as_ref().is_err_and(|error| error.kind() == ErrorKind::InvalidConfig) {
             for (path, value) in &self.changes {
-                invisible::check(path, value.as_deref().unwrap_or_default())?;
+                invisible::check(path, value.as_deref().unwrap_or_default()).map_err(Error::parsing)?;
             }
         }
         let changes = changes?;

@@ -3,18 +3,21 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use folkmoot_formats::invisible;
 use folkmoot_formats::tree::{self, Items};
 
 use super::plan::Plan;
 use super::publish::{Action, Publish};
-use crate::error::{Error, Result};
+use crate::error::{Error, ErrorKind, Result};
 use crate::recipes::config::releases::history::Snapshot;
 use crate::recipes::config::releases::ledger::{self, ReleaseKind};
 use crate::recipes::config::secrets::cipher::{Keyring, Recipients};
-use crate::recipes::config::secrets::schema;
 use crate::recipes::config::secrets::encryption::{self, ChosenCiphertexts, Encryption};
 use crate::recipes::config::secrets::keys::KeyOptions;
 use crate::recipes::config::secrets::masking::Secrets;
+use crate::recipes::config::secrets::misplaced::{self, Misplaced};
+use crate::recipes::config::secrets::schema;
+use crate::recipes::keys::check_new_name;
 use crate::runtime;
 
 impl Publish {
@@ -119,7 +122,7 @@ impl Publish {
         for (path, value) in
             plan.items.iter().filter(|(path, value)| snapshot.items.get(*path) != Some(*value))
         {
-            invisible::check(path, value)?;
+            invisible::check(path, value).map_err(Error::parsing)?;
         }
         let mut new_items = plan.items.keys().filter(|path| !snapshot.items.contains_key(*path));
         new_items.try_for_each(|path| check_new_name("item", path))
@@ -246,7 +249,7 @@ impl Publish {
         let changes = ledger::difference(&snapshot.items, &plan.items);
         self.check_changes(&changes)?;
         let changed_paths: Vec<_> = changes.keys().map(String::as_str).collect();
-        tree::check(&plan.items, &changed_paths)?;
+        tree::check(&plan.items, &changed_paths).map_err(Error::parsing)?;
 
         let schema = self.schema_after(snapshot);
         // An abort must work even if a change from outside has violated the schema.

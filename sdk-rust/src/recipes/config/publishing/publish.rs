@@ -8,17 +8,17 @@ use folkmoot_formats::tree::Changes;
 
 use super::advice::ModelCheck;
 use crate::error::Result;
-use crate::recipes::config::paths::Lookup;
 use crate::recipes::config::namespace::{Config, SCHEMA};
+use crate::recipes::config::paths::Lookup;
 use crate::recipes::config::releases::history::Snapshot;
 use crate::recipes::config::releases::ledger::{Head, Rollout};
 use crate::recipes::config::secrets::cipher::Recipients;
 use crate::recipes::config::secrets::masking::Secrets;
-use crate::recipes::config::secrets::schema;
 
 /// Options of a publication as one record, for language bindings. [`Publish`] describes them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[cfg_attr(feature = "uniffi", derive(uniffi::Record))]
+#[allow(missing_docs)]
 pub struct PublishOptions {
     pub based_on: Option<i64>,
     pub message: String,

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use serde::Serialize;
 use folkmoot_formats::item;
 use folkmoot_formats::tree::Changes;
+use serde::Serialize;
 
 use crate::error::{ErrorKind, Result};
 use crate::kv::{Compare, Is, Put};

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use folkmoot_formats::limits::record_bytes;
 use futures_util::FutureExt as _;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
-use folkmoot_formats::limits::record_bytes;
 
 use super::responses::{Responses, WaitProgress, names};
 use super::unused;

@@ -13,7 +13,9 @@ use super::removal::{Eviction, exceeds_quota};
 use crate::environment;
 use crate::error::{Error, Result};
 use crate::kv::{Compare, Delete, Is, KeyValue, Keys, Op, Put, Txn};
-use crate::recipes::config::namespace::{Config, HEAD, RECIPIENTS, RECORDS, REPLACED_SCHEMA, SCHEMA, STAGED, VALUES, items_prefix};
+use crate::recipes::config::namespace::{
+    Config, HEAD, RECIPIENTS, RECORDS, REPLACED_SCHEMA, SCHEMA, STAGED, VALUES, items_prefix,
+};
 use crate::recipes::config::releases::history::Snapshot;
 use crate::recipes::config::releases::ledger::{self, Head, Record, ReleaseKind, Rollout};
 use crate::recipes::config::releases::states::{Findings, Track};

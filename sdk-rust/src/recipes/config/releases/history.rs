@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use serde::Serialize;
 use folkmoot_formats::limits::record_bytes;
 use folkmoot_formats::tree::{Changes, Items};
+use serde::Serialize;
 
 use super::ledger::{self, Head, Ledger, Manifest, Record, ReleaseKind, Verdict};
 use super::states::Track;
@@ -14,7 +14,10 @@ use crate::environments;
 use crate::error::{Error, ErrorKind, Result};
 use crate::kv::{Get, KeyValue, Txn};
 use crate::pages::too_large;
-use crate::recipes::config::namespace::{Config, HEAD, RECIPIENTS, RECORDS, REPLACED_SCHEMA, SCHEMA, STAGED, VALUES, is_plain, items_of, items_prefix};
+use crate::recipes::config::namespace::{
+    Config, HEAD, RECIPIENTS, RECORDS, REPLACED_SCHEMA, SCHEMA, STAGED, VALUES, is_plain, items_of,
+    items_prefix,
+};
 use crate::recipes::config::rules::{self, ReleaseState};
 use crate::recipes::config::secrets::cipher::Keyring;
 use crate::recipes::config::secrets::masking::{ItemChange, Secrets};

@@ -6,11 +6,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use folkmoot_formats::tree::{Changes, Items};
 use prost::Message;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
-use folkmoot_formats::tree::{Changes, Items};
 
 use crate::error::{Error, ErrorKind, Result};
 use crate::kv::KeyValue;

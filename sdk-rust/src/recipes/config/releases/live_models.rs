@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use serde::{Deserialize, Serialize};
 use folkmoot_formats::tree::Items;
+use serde::{Deserialize, Serialize};
 
 use super::ledger;
 use super::readers::ReaderStatus;

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
 use folkmoot_formats::limits::record_bytes;
+use serde::{Deserialize, Serialize};
 
 use super::ledger;
 use crate::environment;

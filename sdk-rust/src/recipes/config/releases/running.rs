@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use serde_json::Value;
 use folkmoot_formats::item::Reading;
 use folkmoot_formats::tree::Items;
+use serde_json::Value;
 
 use super::history::Snapshot;
 use super::ledger::Rollout;

@@ -2,18 +2,18 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
-use serde::Serialize;
-use serde_json::{Value, json};
 use folkmoot_formats::slots::written_text;
 use folkmoot_formats::{edit, pointers};
+use serde::Serialize;
+use serde_json::{Value, json};
 
 use super::history::Snapshot;
 use super::running::{self, Group, Layer, layers_of, tree_for};
 use crate::error::Result;
-use crate::recipes::config::paths::Lookup;
 use crate::recipes::config::models::model::{Model, may_be_secret};
 use crate::recipes::config::models::outline::{self, Declared, SETTINGS_MAX, SettingKind, name_of};
 use crate::recipes::config::namespace::Config;
+use crate::recipes::config::paths::Lookup;
 use crate::recipes::config::secrets::cipher::is_ciphertext;
 use crate::recipes::config::secrets::masking::{MASK, Secrets};
 
@@ -30,6 +30,7 @@ pub struct RunningValue {
 
 /// One setting. A secret is `***`, and a list or a map is JSON.
 #[derive(Clone, Debug, Default, Serialize)]
+#[allow(missing_docs)]
 pub struct Setting {
     /// Its dotted path.
     pub name: String,
@@ -59,6 +60,7 @@ pub struct Setting {
 
 /// The result of [`Config::settings`].
 #[derive(Clone, Debug, Default, Serialize)]
+#[allow(missing_docs)]
 pub struct Settings {
     pub settings: Vec<Setting>,
     /// Whether a reader reports a model. If not, the types come from the namespace's schema.

@@ -7,11 +7,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
 use folkmoot_formats::slots::{self, ItemText, Replacements, Scalar};
 use folkmoot_formats::tree::Items;
+use parking_lot::Mutex;
 
-use super::cipher::{Binding, Ciphertext, Keyring, Recipients, UNBOUND, embeds_ciphertext, is_ciphertext, may_have_ciphertext};
+use super::cipher::{
+    Binding, Ciphertext, Keyring, Recipients, UNBOUND, embeds_ciphertext, is_ciphertext, may_have_ciphertext,
+};
 use super::masking::{Leaf, MASK, Place, Secrets};
 use super::rewrite::rewrite;
 use crate::error::{Error, ErrorKind, Result};
@@ -396,8 +398,8 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use folkmoot_formats::item::{Reading, parse};
     use crate::recipes::config::secrets::cipher::generate_key;
+    use folkmoot_formats::item::{Reading, parse};
 
     /// Long enough not to occur in a ciphertext by chance.
     const MARKED: &str = "918273645546";

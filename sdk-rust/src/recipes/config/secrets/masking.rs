@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use folkmoot_formats::edit::Position;
+use folkmoot_formats::item::{self, Reading};
+use folkmoot_formats::tree::Changes;
+use folkmoot_formats::{pointers, slots, spring, yaml};
 use parking_lot::Mutex;
 use serde::Serialize;
 use serde_json::{Value, json};
-use folkmoot_formats::edit::Position;
-use folkmoot_formats::{pointers, slots, spring, yaml};
-use folkmoot_formats::item::{self, Reading};
-use folkmoot_formats::tree::Changes;
 
 use super::cipher::is_ciphertext;
 use super::encryption;
@@ -129,7 +129,7 @@ impl Placed {
     }
 
     fn parse(path: &str, bytes: &[u8]) -> Result<Self> {
-        let mut item = item::parse(path, bytes, Reading::Written)?;
+        let mut item = item::parse(path, bytes, Reading::Written).map_err(Error::parsing)?;
         let on_profiles = item.settings().map(|settings| settings.on_profile.clone()).collect();
         let mut values: Vec<_> = item.documents.drain(..).map(|document| document.value).collect();
         // An item without content may have a secret in a comment.

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeSet, HashSet};
 
-use serde_json::{Value, json};
 use folkmoot_formats::tree::Items;
+use serde_json::{Value, json};
 
 use super::masking::{Placed, Secrets};
 use super::schema::{self, Walk};

@@ -6,15 +6,15 @@ use std::mem::discriminant;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use folkmoot_formats::item::Reading;
+use folkmoot_formats::limits::expanded_bytes;
+use folkmoot_formats::scalars::{OCTAL_ADVICE, is_ambiguous_octal};
+use folkmoot_formats::tree::{self, Items, Parsed};
+use folkmoot_formats::{pointers, slots};
 use jsonschema::error::{TypeKind, ValidationErrorKind as Kind};
 use jsonschema::{JsonType, PatternOptions, ValidationError, Validator};
 use percent_encoding::percent_decode_str;
 use serde_json::{Value, json};
-use folkmoot_formats::item::Reading;
-use folkmoot_formats::limits::expanded_bytes;
-use folkmoot_formats::scalars::{OCTAL_ADVICE, is_ambiguous_octal};
-use folkmoot_formats::{pointers, slots};
-use folkmoot_formats::tree::{self, Items, Parsed};
 
 use super::cipher::is_ciphertext;
 use super::string_formats;
@@ -177,12 +177,11 @@ pub(crate) async fn check(schema: Bytes, states: Vec<Items>) -> Result<()> {
 fn check_now(schema: &[u8], states: &[Items]) -> Result<()> {
     let checker = Checker::new(parse(schema)?)?;
     for items in states {
-        let parsed = Parsed::new(items, Reading::Default)?;
-        let alternative = Parsed::new(items, Reading::Alternative)?;
+        let parsed = Parsed::new(items, Reading::Default).map_err(Error::parsing)?;
+        let alternative = Parsed::new(items, Reading::Alternative).map_err(Error::parsing)?;
         let check = |named: &BTreeSet<String>| {
-            let faults =
-                checker
-                    .faults(parsed.tree(named, None)?, &alternative.tree(named, None)?, |_, _| Vec::new())?;
+            let tree = |parsed: &Parsed<'_>| parsed.tree(named, None).map_err(Error::parsing);
+            let faults = checker.faults(tree(&parsed)?, &tree(&alternative)?, |_, _| Vec::new())?;
             if faults.is_empty() {
                 return Ok(());
             }
@@ -194,7 +193,7 @@ fn check_now(schema: &[u8], states: &[Items]) -> Result<()> {
             let text = format!("configuration violates the schema: {}", texts.join("; "));
             Err(Error::new(ErrorKind::InvalidConfig, text))
         };
-        for (named, field) in parsed.profile_choices()? {
+        for (named, field) in parsed.profile_choices().map_err(Error::parsing)? {
             check(&named).map_err(|error| Error::new(error.kind(), error.message().to_owned() + &field))?;
         }
     }

@@ -5,8 +5,8 @@
 
 use std::collections::HashMap;
 
-use serde_json::Value;
 use folkmoot_formats::{pointers, spring};
+use serde_json::Value;
 
 use super::schema::{self, Walk};
 use crate::error::Result;

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use serde::de::DeserializeOwned;
 use folkmoot_formats::item::Reading;
 use folkmoot_formats::tree::Selection;
+use serde::de::DeserializeOwned;
 
 use super::decide::batches::RollingRestart;
 use super::decide::model::{OwnModel, Refusal, Validate};
@@ -364,7 +364,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigBuilder<T> {
         } else {
             self.reading
         };
-        let selection = Selection::new(reading, self.options.profiles.clone())?;
+        let selection = Selection::new(reading, self.options.profiles.clone()).map_err(Error::parsing)?;
 
         let ConfigOptions { extends, cache_dir, debounce, id, labels, age_key_file, json_schema, .. } =
             self.options;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use folkmoot_client::unstable::{is_too_large, PrefixView, ViewEvent};
+use folkmoot_client::unstable::{PrefixView, ViewEvent, is_too_large};
 use http::StatusCode;
 use serde_json::json;
 use tokio::sync::watch;

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
-use folkmoot_client::unstable::{GetOptions, Pages};
-use folkmoot_client::{Client, Compare, Get, Keys, Put, Txn};
+use folkmoot_client::unstable::Pages;
+use folkmoot_client::{Client, Compare, Put, Txn};
 use tokio::time::{Instant, sleep};
 
 use super::conditions::{Guard, conditions};

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use folkmoot_client::unstable::{is_over_limit, limit_reads, GetOptions};
+use folkmoot_client::unstable::{GetOptions, is_over_limit, limit_reads};
 use folkmoot_client::{Client, Compare, Error, Get, Is, KeyValue, Keys, Txn};
 
 use super::layout::{Entry, Folder, Lock, Session, decode, record_bytes};

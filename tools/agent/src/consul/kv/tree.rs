@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use folkmoot_client::unstable::{is_over_limit, limit_reads, GetOptions};
+use folkmoot_client::unstable::{GetOptions, is_over_limit, limit_reads};
 use folkmoot_client::{Client, ErrorKind, Get, KeyValue, Keys};
 use http::StatusCode;
 use tokio::time::sleep;

@@ -10,8 +10,8 @@ mod node;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use folkmoot_client::unstable::{is_over_limit, limit_reads};
 use folkmoot_client::recipes::registry::Instance;
+use folkmoot_client::unstable::{is_over_limit, limit_reads};
 use folkmoot_client::{Client, Compare, Delete, Get, Is, KeyValue, Op, Put, Txn};
 use http::StatusCode;
 use serde_json::json;

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use folkmoot_client::unstable::config::DOCUMENT_SUFFIXES;
 use folkmoot_client::recipes::config::Publish;
+use folkmoot_client::unstable::config::DOCUMENT_SUFFIXES;
 
 use super::{content, unreadable};
 use crate::failure::{Failure, Result};

@@ -22,7 +22,9 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use clap::{Args, Subcommand};
 use folkmoot_client::Client;
-use folkmoot_client::recipes::config::{ConfigBuilder, ConfigEvent, Lookup, NameKind, RollingRestart, Secrets};
+use folkmoot_client::recipes::config::{
+    ConfigBuilder, ConfigEvent, Lookup, NameKind, RollingRestart, Secrets,
+};
 use folkmoot_client::unstable::config::Reading;
 use serde_json::Value;
 

@@ -4,7 +4,9 @@ use std::path::{Path, PathBuf};
 
 use clap::{ArgGroup, Args, Subcommand};
 use folkmoot_client::Client;
-use folkmoot_client::recipes::config::{Config, Lookup, Publish, Release, ReleaseAction, ReleaseKind, Secrets};
+use folkmoot_client::recipes::config::{
+    Config, Lookup, Publish, Release, ReleaseAction, ReleaseKind, Secrets,
+};
 use folkmoot_client::unstable::config::ModelCheck;
 use serde_json::{Value, json};
 

@@ -2,8 +2,8 @@
 
 use clap::Subcommand;
 use folkmoot_client::Client;
-use folkmoot_client::unstable::config::ReaderCounts;
 use folkmoot_client::recipes::config::{ReaderState, ReaderStatus, Release, ReleaseState};
+use folkmoot_client::unstable::config::ReaderCounts;
 use folkmoot_oncall::describe_rejection;
 use serde_json::json;
 

@@ -5,8 +5,8 @@ use std::io::Write as _;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 
-use folkmoot_client::EventKind;
 use folkmoot_admin::live_import::{self, Fencing, Follower, GrantedLease, Replica, ReplicaAuth, Stage};
+use folkmoot_client::EventKind;
 use folkmoot_proto::mvccpb::KeyValue;
 use folkmoot_server::etcd::{FENCE, Import, Lease};
 use folkmoot_server::{Config, RestoreChanges, Restored, Source};

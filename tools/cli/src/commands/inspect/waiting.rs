@@ -36,7 +36,8 @@ pub async fn obstacle(options: &ConnectOptions, endpoint: &str) -> Option<Obstac
 /// Returns the body of the response to the readiness check, whatever its status.
 async fn fetch_readiness(options: &ConnectOptions, endpoint: &str) -> Option<String> {
     let tls = options.tls.as_ref().map(TlsOptions::for_library);
-    let socket = folkmoot_client::unstable::dial_socket(endpoint, tls.as_ref(), options.dial_timeout).await.ok()?;
+    let socket =
+        folkmoot_client::unstable::dial_socket(endpoint, tls.as_ref(), options.dial_timeout).await.ok()?;
     let handshake = http1::Builder::new().max_buf_size(RESPONSE_BYTES_MAX).handshake(TokioIo::new(socket));
     let (mut sender, connection) = handshake.await.ok()?;
 

@@ -7,9 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use folkmoot_client::recipes::registry::{Health, Instance};
+use folkmoot_client::unstable::ViewEvent;
 use folkmoot_client::unstable::registry::{Layout, ServiceView};
 use folkmoot_client::{Client, Error, Get};
-use folkmoot_client::unstable::ViewEvent;
 use minijinja::Value;
 use minijinja::value::Serde;
 

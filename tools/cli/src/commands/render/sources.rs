@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use folkmoot_client::unstable::{Position, Sightings, PrefixView, ViewEvent};
 use folkmoot_client::recipes::config::{ConfigBuilder, ConfigChange, ConfigEvent, ConfigWatch, Secrets};
 use folkmoot_client::recipes::registry::Instance;
 use folkmoot_client::unstable::registry::{Layout, ServiceView};
+use folkmoot_client::unstable::{Position, PrefixView, Sightings, ViewEvent};
 use folkmoot_client::{Client, ErrorKind, Get, KeyValue, Keys};
 use futures_util::FutureExt as _;
 use futures_util::future::{join_all, select_all};

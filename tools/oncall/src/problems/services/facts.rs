@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 
-use folkmoot_client::unstable::KeyChange;
 use folkmoot_client::recipes::registry::{Health, Instance};
+use folkmoot_client::unstable::KeyChange;
 use folkmoot_client::unstable::registry::HealthCounts;
 
 use crate::ending::{self, Ending};

@@ -7,10 +7,10 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
-use folkmoot_client::unstable::{GetOptions, ChangeCursor, Pages, registry};
+use folkmoot_admin::history;
+use folkmoot_client::unstable::{ChangeCursor, GetOptions, Pages, registry};
 use folkmoot_client::{Keys, Result};
 use tokio::time::{Instant, timeout};
-use folkmoot_admin::history;
 
 use super::facts::Service;
 use super::{ROOT, is_readable, parse_key};
@@ -257,7 +257,7 @@ impl Registry {
             let begins_ms = round.now_ms.saturating_sub(millis(self.window));
             let cursor: ChangeCursor = match cursor {
                 Some(cursor) => cursor,
-                None => history::revision_since(&round.client, &self.ranges[0], begins_ms).await?.into(),
+                None => history::revision_since(round.client, &self.ranges[0], begins_ms).await?.into(),
             };
             if round.is_quiet_since(cursor.revision - 1) {
                 return Ok(None);

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use tokio::time::timeout;
 use folkmoot_formats::tree::Items;
+use tokio::time::timeout;
 
 use super::task::{ConfigTask, Earlier};
 use crate::backoff::Backoff;

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use serde_json::Value;
 use folkmoot_formats::tree::{self, Items};
+use serde_json::Value;
 
 use crate::recipes::config::releases::report::Unused;
 use crate::recipes::config::subscribing::events::Source;

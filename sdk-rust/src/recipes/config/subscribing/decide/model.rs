@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use folkmoot_formats::scalars::{OCTAL_ADVICE, is_ambiguous_octal};
+use folkmoot_formats::tree;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::task::JoinHandle;
-use folkmoot_formats::scalars::{OCTAL_ADVICE, is_ambiguous_octal};
-use folkmoot_formats::tree;
 
 use super::loaded::Loaded;
 use crate::error::{Error, ErrorKind, Result};

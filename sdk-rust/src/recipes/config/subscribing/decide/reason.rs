@@ -3,8 +3,8 @@
 //! An application can quote a secret in any encoding, and long after its rotation. So if the configuration has secrets,
 //! the application's text stays in its process.
 
-use serde_json::Value;
 use folkmoot_formats::scalars::OCTAL_ADVICE;
+use serde_json::Value;
 
 use super::model::{FAULTS_MAX, PATH_MARK};
 use crate::error::{Error, ErrorKind};

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use serde::de::DeserializeOwned;
 use folkmoot_formats::tree::{self, Items};
+use serde::de::DeserializeOwned;
 
 use super::batches::RollingRestart;
 use super::loaded::Loaded;
@@ -152,7 +152,8 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigTask<T> {
 
         let ordered: Vec<_> =
             self.namespaces.iter().filter_map(|name| decrypted.get_key_value(name)).collect();
-        let (mut tree, alternative) = self.selection.trees(&ordered, fields).map_err(|error| Reason::own(error.into()))?;
+        let (mut tree, alternative) =
+            self.selection.trees(&ordered, fields).map_err(|error| Reason::own(Error::parsing(error)))?;
 
         reason::remember_secrets(&tree);
         let value = model::accept(&mut tree, &alternative, old, self.validate.as_ref()).await;

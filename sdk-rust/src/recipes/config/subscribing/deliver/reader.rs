@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use arc_swap::{ArcSwap, Guard};
+use folkmoot_formats::tree;
 use futures_util::Stream;
 use serde_json::Value;
 use tokio::sync::oneshot;
-use folkmoot_formats::tree;
 
 use super::follower::{Follower, Request, State};
 use crate::error::{Error, Result};

@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
 use folkmoot_formats::limits::TREE_BYTES_MAX;
 use folkmoot_formats::tree::Items;
+use serde::{Deserialize, Serialize};
 
 use crate::recipes::cache_files::{self, NAME_HASH_CHARS};
 use crate::recipes::config::namespace::is_plain;

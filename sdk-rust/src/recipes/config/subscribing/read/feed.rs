@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use folkmoot_formats::tree::Items;
 use futures_util::FutureExt as _;
 use futures_util::future::select_all;
 use tokio::time::{Instant, sleep, timeout};
-use folkmoot_formats::tree::Items;
 
 use super::debounce::{Cause, Debounce};
 use super::layer::{self, Layer};

@@ -5,7 +5,9 @@ use folkmoot_formats::tree::Items;
 use super::status::Status;
 use crate::client::Client;
 use crate::error::{ErrorKind, Result};
-use crate::recipes::config::namespace::{HEAD, STAGED, is_plain, is_state_key, items_of, items_prefix, key_of, live_keys};
+use crate::recipes::config::namespace::{
+    HEAD, STAGED, is_plain, is_state_key, items_of, items_prefix, key_of, live_keys,
+};
 use crate::recipes::config::releases::ledger::{self, Head};
 use crate::recipes::config::releases::report::Identity;
 use crate::recipes::config::releases::states::{Findings, Track};
