@@ -156,7 +156,6 @@ impl Client {
     }
 
     /// Returns whether `FOLKMOOT_PASSIVE` is set, so that the client registers nothing and takes no part in releases.
-    #[cfg_attr(feature = "unstable", visibility::make(pub))]
     pub(crate) fn is_passive(&self) -> bool {
         self.state.load().connections.options.is_passive
     }
