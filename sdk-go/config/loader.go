@@ -168,7 +168,7 @@ func (s *settings) warnOfEmptyNamespaces(now, before layers) {
 			if environment := s.store.Environment(); environment != "" {
 				attributes = append(attributes, "environment", environment)
 			}
-			s.store.Logger().Warn("configuration namespace has no items, check its name", attributes...)
+			s.store.Logger().Warn("configuration namespace has no items yet; if it should have some, check its name", attributes...)
 		}
 	}
 }

@@ -81,7 +81,7 @@ async def test_cf_11_cf_12_the_model_selects_the_reading_and_unused_items_are_na
         assert typed.current == model(password="123456", version="1.10", ratio=0.5)
 
     async def warned() -> bool:
-        return "unused=app" in caplog.text and 'has no items, check its name namespace="typo"' in caplog.text
+        return "unused=app" in caplog.text and 'check its name namespace="typo"' in caplog.text
 
     await eventually("the warnings", warned)
 

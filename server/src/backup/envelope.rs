@@ -155,7 +155,7 @@ pub(super) fn open<'a>(mut object: impl Read + 'a, keys: &[Key], name: &str) -> 
     };
 
     if keys.is_empty() {
-        return Err("backup is encrypted: pass its key with --backup-key-file".into());
+        return Err("backup is encrypted: pass its key with --backup-key-file, or --cluster-file".into());
     }
     let Some((_, cipher)) =
         keys.iter().map(|key| key.derive(salt, name)).find(|(key_check, _)| key_check == check)

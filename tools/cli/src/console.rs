@@ -20,7 +20,7 @@ use http::{Request, Response};
 use crate::failure::{Failure, Result};
 use crate::globals::Globals;
 use crate::os;
-use crate::output::{Printer, plain};
+use crate::output::{Printer, note, plain};
 use crate::signals::StopRequests;
 
 /// Resident memory and age at which a worker exits.
@@ -99,6 +99,15 @@ impl ConsoleArgs {
 
         // Invalid endpoints and certificates are reported now, and not in the browser.
         connect.lazy()?.close();
+        if let Ok(Some(selection)) = globals.selection()
+            && !selection.context.covers(&connect.endpoints)
+        {
+            note(&format!(
+                "The console uses no context, and shows the store at {}. For that of {}, pass --endpoints and --cacert.",
+                connect.endpoints.join(","),
+                selection.name
+            ));
+        }
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         runtime.block_on(self.serve(console, globals.printer()?))
     }

@@ -202,6 +202,7 @@ impl LocalServices {
                             format!("its record needs the permission --register {namespace}")
                         }
                         ErrorKind::AlreadyRegistered => "its record needs a unique --node".into(),
+                        ErrorKind::InvalidArgument => "check --node and --advertise-address".into(),
                         _ => "will retry".into(),
                     };
                     tracing::warn!(error, "cannot publish the node, {remedy}");

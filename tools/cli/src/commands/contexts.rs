@@ -9,6 +9,7 @@ use crate::failure::{Failure, Result};
 use crate::globals::Globals;
 use crate::named_contexts::{ContextsFile, NamedContext, NamedContexts};
 use crate::output::{Printer, note, plain};
+use crate::variables::VARIABLE_PREFIXES;
 
 /// Save clusters under names, and switch between them
 ///
@@ -112,7 +113,13 @@ pub(super) fn check_name(name: &str) -> Result<()> {
 /// Warns of variables with which later commands would not use the context that has just become current.
 pub(super) fn note_overrides(name: &str, context: &NamedContext) {
     for option in crate::globals::overriding_variables(name, context) {
-        note(&format!("The variable for --{option} takes precedence: unset it, or pass --context {name}."));
+        let suffix = option.to_uppercase().replace('-', "_");
+        let mut spellings = VARIABLE_PREFIXES.map(|prefix| format!("{prefix}{suffix}")).into_iter();
+        let is_set = |variable: &String| std::env::var_os(variable).is_some_and(|text| !text.is_empty());
+        let variable = spellings.find(is_set).unwrap_or(suffix);
+        note(&format!(
+            "The variable for --{option} takes precedence: unset {variable}, or pass --context {name}."
+        ));
     }
 }
 

@@ -84,7 +84,7 @@ impl Publish {
             Action::Rollback(Some(to)) => to,
             Action::Rollback(None) => ledger.previous(snapshot.head.oldest).ok_or_else(|| {
                 self.config
-                    .refusal("no earlier release with other items is kept")
+                    .refusal("no earlier release with other items is kept; to use a default again, delete its value")
                     .with_kind(ErrorKind::NotFound)
             })?,
             // The releases since then are unproven, and the cause may lie in any of them.

@@ -172,7 +172,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> ConfigTask<T> {
                 continue;
             }
 
-            let text = "configuration namespace has no items, check its name";
+            let text = "configuration namespace has no items yet; if it should have some, check its name";
             if namespace == self.namespace() {
                 tracing::warn!(namespace, environment = self.client.environment(), "{text}");
             } else {
