@@ -5,7 +5,7 @@
 //!
 //! ```no_run
 //! # async fn example() -> folkmoot_client::Result<()> {
-//! // Reads FOLKMOOT_ENDPOINTS, and the credentials from the same environment.
+//! // Reads FOLKMOOT_ENDPOINTS, here 127.0.0.1:2379, and the variables with credentials.
 //! let client = folkmoot_client::Client::builder().connect().await?;
 //! client.put("greeting", "hello").await?;
 //! # Ok(())
@@ -23,7 +23,7 @@
 //! use folkmoot_client::recipes::registry::{Instance, Policy};
 //!
 //! let registry = client.default_registry();
-//! let registration = registry.register(Instance::new("users", "10.0.0.5:8080")).await?;
+//! let registration = registry.register(Instance::new("users", "10.0.0.5:8080")).open().await?;
 //!
 //! let orders = registry.balancer("orders", Policy::P2c).await?;
 //! println!("calling {}", orders.pick()?.addr());

@@ -21,7 +21,7 @@ impl Config {
     /// for it, other releases are deleted first.
     ///
     /// # Errors
-    /// [`NotFound`](ErrorKind::NotFound) if the release is not kept; otherwise as for [`Publish::commit`].
+    /// [`NotFound`](crate::ErrorKind::NotFound) if the release is not kept; otherwise as for [`Publish::commit`].
     pub async fn rollback(&self, to: Option<i64>, message: &str) -> Result<Release> {
         self.publish().message(message).perform(Action::Rollback(to)).await
     }
@@ -29,7 +29,7 @@ impl Config {
     /// Publishes the values of the rollout to all readers.
     ///
     /// # Errors
-    /// [`FailedPrecondition`](ErrorKind::FailedPrecondition) without a rollout, if it has failed, or if a plain
+    /// [`FailedPrecondition`](crate::ErrorKind::FailedPrecondition) without a rollout, if it has failed, or if a plain
     /// put has changed one of its items; otherwise as for [`Publish::commit`].
     pub async fn promote(&self, message: &str) -> Result<Release> {
         self.publish().message(message).perform(Action::Promote).await
@@ -38,7 +38,7 @@ impl Config {
     /// Ends the rollout. Its readers return to the items of all others, and a schema that it has replaced returns.
     ///
     /// # Errors
-    /// [`FailedPrecondition`](ErrorKind::FailedPrecondition) without a rollout.
+    /// [`FailedPrecondition`](crate::ErrorKind::FailedPrecondition) without a rollout.
     pub async fn abort(&self, message: &str) -> Result<Release> {
         self.publish().message(message).perform(Action::Abort).await
     }
@@ -60,8 +60,8 @@ impl Config {
     /// `"x-secret": true`.
     ///
     /// # Errors
-    /// [`InvalidArgument`](ErrorKind::InvalidArgument) if the schema is invalid, refers to another document or takes too
-    /// long; [`InvalidConfig`](ErrorKind::InvalidConfig) if the namespace has items, and they violate it.
+    /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if the schema is invalid, refers to another document or takes too
+    /// long; [`InvalidConfig`](crate::ErrorKind::InvalidConfig) if the namespace has items, and they violate it.
     pub async fn set_schema(&self, schema: Option<&str>) -> Result<()> {
         self.publish().schema(schema).commit().await.map(drop)
     }
@@ -71,14 +71,14 @@ impl Publish {
     /// Publishes the changes as a release, unless they change nothing. Returns a revision that has them.
     ///
     /// # Errors
-    /// - [`InvalidConfig`](ErrorKind::InvalidConfig): an item cannot be parsed, conflicts with another item, or
+    /// - [`InvalidConfig`](crate::ErrorKind::InvalidConfig): an item cannot be parsed, conflicts with another item, or
     ///   violates the schema; or a secret cannot be encrypted.
-    /// - [`Conflict`](ErrorKind::Conflict): an item was changed after the revision passed to [`Publish::based_on`],
+    /// - [`Conflict`](crate::ErrorKind::Conflict): an item was changed after the revision passed to [`Publish::based_on`],
     ///   or all 64 attempts raced with another writer.
-    /// - [`FailedPrecondition`](ErrorKind::FailedPrecondition): this would change a running rollout's values or
+    /// - [`FailedPrecondition`](crate::ErrorKind::FailedPrecondition): this would change a running rollout's values or
     ///   readers without naming them;
     ///   or the recipients are not the [expected ones](Config::expect_recipients).
-    /// - [`InvalidArgument`](ErrorKind::InvalidArgument): the publication is empty, has an invalid path, has two values
+    /// - [`InvalidArgument`](crate::ErrorKind::InvalidArgument): the publication is empty, has an invalid path, has two values
     ///   for one item or label, or changes more than 120 items or 700 KiB.
     ///
     /// # Cancel safety
