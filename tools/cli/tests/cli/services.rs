@@ -30,8 +30,10 @@ fn shown(server: &Server, service: &str, list: &str, pointer: &str) -> Vec<Strin
     entries.filter_map(|entry| Some(entry.pointer(pointer)?.as_str()?.to_owned())).collect()
 }
 
+/// Omits the notes of open problems, which the Raft leader writes and removes at any moment.
 fn keys(server: &Server) -> Vec<String> {
-    output(server, "get  --prefix --keys-only").split_whitespace().map(str::to_owned).collect()
+    let keys = output(server, "get  --prefix --keys-only");
+    keys.split_whitespace().filter(|key| !key.contains("/.open.")).map(str::to_owned).collect()
 }
 
 #[test]
@@ -165,10 +167,7 @@ fn a_retired_service_leaves_nothing_behind_and_takes_nothing_of_another() {
     assert_eq!(keys(&server), before);
 
     output(&server, "service delete orders --yes");
-    // The Raft leader may note a problem from an earlier scan, and removes that note by itself.
-    let without_open_problems =
-        |keys: Vec<String>| Vec::from_iter(keys.into_iter().filter(|key| !key.contains("/.open.")));
-    assert_eq!(without_open_problems(keys(&server)), without_open_problems(of_others));
+    assert_eq!(keys(&server), of_others);
     assert!(
         !output(&server, "role list").contains("orders") && !output(&server, "token list").contains("orders")
     );
@@ -211,7 +210,7 @@ fn a_service_is_retired_by_its_name_and_only_when_it_runs_in_no_namespace() {
     instance.wait();
     output(&server, "service expect orders --namespace west --min 1");
     output(&server, "service delete orders --yes");
-    assert!(keys(&server).iter().all(|key| key.contains("/.open.")), "{:?}", keys(&server));
+    assert_eq!(keys(&server), [""; 0]);
 }
 
 #[test]
