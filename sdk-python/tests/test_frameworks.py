@@ -248,8 +248,10 @@ def test_max_requests_replaces_the_only_worker_without_a_gap(site: Site) -> None
 
     with site.registry.subscribe("catalog") as events:
         next(events)
-        for _ in range(2):
-            replace_one()
+        replace_one()
+        # Each of these workers ends as soon as it has started, while the last one's stand-in is leaving.
+        for _ in range(8):
+            get(address)
         assert_no_change(site, events)
     assert "graceful_timeout would kill the worker" in site.log.read_text()
 

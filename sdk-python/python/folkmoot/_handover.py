@@ -116,6 +116,7 @@ class Handover:
             supervisor=self._supervisor,
             port_inode=self._server.port_inode,
             predecessor=os.getpid(),
+            turn_file=__file__,
         )
         process = spawn(orders)
         deadline = time.monotonic() + STAND_IN_WAIT

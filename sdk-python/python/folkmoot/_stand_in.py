@@ -40,6 +40,8 @@ class Orders:
     supervisor: int
     port_inode: int | None
     predecessor: int
+    turn_file: str
+    """The file that a process locks while it leaves the record."""
 
     def is_server_running(self) -> bool:
         """Return whether the supervisor runs, and has not closed its port."""
@@ -70,13 +72,18 @@ def main() -> None:
     client = Client.__new__(Client)
     client.__setstate__(orders.client)
 
+    def has_successor() -> bool:
+        healths = workers(client, orders.key)
+        successors = healths.keys() - {os.getpid(), orders.predecessor}
+        return any(healths[pid] not in ("starting", "draining") for pid in successors)
+
     deadline = time.monotonic() + LIFETIME
-    with client, client.registry(orders.namespace).register(**orders.instance, drain=0):
+    with client, client.registry(orders.namespace).register(**orders.instance, drain=0) as registration:
         while orders.is_server_running():
-            with suppress(FolkmootError):
-                healths = workers(client, orders.key)
-                successors = healths.keys() - {os.getpid(), orders.predecessor}
-                if any(healths[pid] not in ("starting", "draining") for pid in successors):
+            # It takes its turn like a worker. A successor that ends at once would otherwise rely on it.
+            with suppress(FolkmootError, OSError), open(orders.turn_file, "rb") as turn:
+                if has_successor() and not _os.is_locked_elsewhere(turn.fileno()) and has_successor():
+                    registration.deregister()
                     return
             if time.monotonic() > deadline:
                 log.warning(
