@@ -35,7 +35,7 @@ GATEWAY = "curl 127.0.0.1:8000"
 CALLS = {("shop", "prices"), ("prices", "shop")}
 LAST_SECTION = "Stop"
 # The shell reports the end of a background job during any later command.
-JOB_NOTICE = re.compile(r"^bash: .*\d+ (Killed|Terminated) .*\n", re.M)
+JOB_NOTICE = re.compile(r"^\w+: .*\d+ (Killed|Terminated) .*\n", re.M)
 
 
 @dataclass
