@@ -45,9 +45,8 @@ pub fn run<Guard>(config: Config, ready: impl FnOnce(&Server) -> Guard) -> Resul
 
     let ended = loop {
         let ended = runtime.block_on(signals.wait(server.failed(), server.removed()));
-        let (signals::Ended::Failed(_), Some(unreadable)) =
-            (&ended, server.node.lifecycle().fatal_handler().unreadable())
-        else {
+        let unreadable = server.node.lifecycle().fatal_handler().unreadable();
+        let Some(unreadable) = unreadable.filter(|_| matches!(ended, signals::Ended::Failed(_))) else {
             break ended;
         };
 
