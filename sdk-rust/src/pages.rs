@@ -89,6 +89,8 @@ pub struct Pages<'a> {
     options: GetOptions,
     page_keys: usize,
     keys_max: usize,
+    /// Whether the bound on a page replaces the caller's [`limit_reads`].
+    bounds_pages: bool,
 }
 
 impl<'a> Pages<'a> {
@@ -96,13 +98,26 @@ impl<'a> Pages<'a> {
     ///
     /// `options` must not sort. With the revision 0, the first page decides the revision.
     pub fn new(client: &'a Client, keys: Keys, options: GetOptions) -> Self {
-        Self { client, rest: Some(keys), options, page_keys: FIRST_KEYS, keys_max: KEYS_MAX }
+        Self {
+            client,
+            rest: Some(keys),
+            options,
+            page_keys: FIRST_KEYS,
+            keys_max: KEYS_MAX,
+            bounds_pages: true,
+        }
     }
 
-    /// Creates a cursor that reads no values, in pages of up to `page_keys` keys.
+    /// Creates a cursor that reads no values, in pages of up to `page_keys` keys. Its pages have no bound of their
+    /// own in bytes, and count against the caller's [`limit_reads`].
     pub fn of_keys(client: &'a Client, keys: Keys, revision: i64, page_keys: usize) -> Self {
         let options = GetOptions { revision, keys_only: true, ..GetOptions::default() };
-        Self { client, rest: Some(keys), options, page_keys, keys_max: page_keys }
+        Self { client, rest: Some(keys), options, page_keys, keys_max: page_keys, bounds_pages: false }
+    }
+
+    /// Bounds each page in bytes, as [`Pages::new`] does.
+    pub(crate) fn bounded(self) -> Self {
+        Self { bounds_pages: true, ..self }
     }
 
     /// Skips the unread keys that begin with `prefix`. Call it with a prefix of the last key that was read.
@@ -130,6 +145,10 @@ impl<'a> Pages<'a> {
         let Some(rest) = &mut self.rest else { return Ok(None) };
         let page = loop {
             let get = Get::new(rest.clone()).options(self.options).limit(self.page_keys as i64);
+            if !self.bounds_pages {
+                break self.client.get(get).await?;
+            }
+
             // The store's limit on requests bounds a single key.
             let bytes_max = if self.page_keys == 1 { usize::MAX } else { PAGE_BYTES_MAX };
             match limit_reads(bytes_max, self.client.get(get)).await {

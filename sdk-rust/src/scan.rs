@@ -131,7 +131,7 @@ impl Client {
             Some(prefix.len() + slash)
         };
 
-        let mut pages = Pages::of_keys(self, Keys::prefix(prefix), 0, FOLDER_PAGE_KEYS);
+        let mut pages = Pages::of_keys(self, Keys::prefix(prefix), 0, FOLDER_PAGE_KEYS).bounded();
         while let Some(page) = pages.next().await? {
             for kv in &page.kvs {
                 let Some(end) = folder_end(&kv.key) else { continue };

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use folkmoot_client::unstable::state::{ConfigState, ReleaseFailure};
-use folkmoot_client::unstable::{KeyChange, Pages};
+use folkmoot_client::unstable::{KeyChange, Pages, limit_reads};
 use folkmoot_client::{Client, Get, Keys, Result};
 use folkmoot_diagnosis::Remedy;
 
@@ -20,6 +20,7 @@ use crate::subject::{Subject, SubjectKind};
 const CONFIG_PREFIX: &str = "config/";
 /// Keys in one page of the list of namespaces, its most bytes, and the most pages.
 const PAGE_KEYS: usize = 256;
+const PAGE_BYTES_MAX: usize = 8 << 20;
 const PAGES_MAX: usize = SUBJECTS_MAX;
 /// A longer folder is no namespace.
 const NAME_BYTES_MAX: usize = 1024;
@@ -126,7 +127,7 @@ fn folder_of(key: &[u8]) -> Option<&[u8]> {
 async fn add_namespaces(round: &Round<'_>, keys: Keys, names: &mut BTreeSet<String>) -> Result<()> {
     let mut pages = Pages::of_keys(round.client, keys, 0, PAGE_KEYS);
     for _ in 0..PAGES_MAX {
-        let Some(page) = pages.next().await? else { break };
+        let Some(page) = limit_reads(PAGE_BYTES_MAX, pages.next()).await? else { break };
 
         for name in page.kvs.iter().filter_map(|kv| std::str::from_utf8(folder_of(&kv.key)?).ok()) {
             let is_valid = !name.is_empty() && !name.starts_with('.') && name.len() <= NAME_BYTES_MAX;
