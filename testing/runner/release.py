@@ -1,5 +1,6 @@
 """Runs the release set on one commit, resumes an interrupted run, and says whether the commit can be released."""
 
+import dataclasses
 import fcntl
 import json
 import os
@@ -147,6 +148,11 @@ def report(suites: list[Suite], progress: Progress) -> bool:
     return not missing
 
 
+def on_shipped_binary(suite: Suite) -> Suite:
+    """Returns the suite with the server of `make dist`, which has another compiler, RocksDB and speed."""
+    return dataclasses.replace(suite, needs=[*suite.needs, "dist-binary"])
+
+
 def check(suites: list[Suite], variables: Mapping[str, str], seed: int | None, lanes: int) -> bool:
     """Runs the suites that haven't passed on this commit. Returns whether all have passed then."""
     if not is_clean():
@@ -169,7 +175,7 @@ def check(suites: list[Suite], variables: Mapping[str, str], seed: int | None, l
             is_unchanged = is_clean() and last_edit() == edited
             progress.end(suite, result if is_unchanged else result._replace(failure=CHANGED_TREE))
 
-        remaining = [suite for suite in suites if not progress.has_passed(suite)]
+        remaining = [on_shipped_binary(suite) for suite in suites if not progress.has_passed(suite)]
         # Those that need an idle machine go last. The longest go first, so that the lanes end together.
         remaining.sort(key=lambda suite: (suite.alone, -suite.minutes))
         nightly.run_all(run, run.runnable(remaining), progress.seed, lanes, progress.begin, record)

@@ -248,6 +248,10 @@ class InRepository(unittest.TestCase):
 
         self.assertRegex(self.release().stdout, "(?s)with seed 7:.*NOT READY")
 
+    def test_the_release_set_tests_the_binary_that_ships(self):
+        self.release_set(served='test "$FOLKMOOT" -ef target/package/folkmoot')
+        self.assertEqual(self.release(FOLKMOOT="/bin/true").returncode, 0)
+
     def test_a_second_release_run_is_refused(self):
         self.release_set(nested=f"! {shlex.join(RUNNER)} release 2> target/refusal")
 
