@@ -1,7 +1,8 @@
 //! Tests of readers against content that no recipe would write.
 
 use folkmoot_client::recipes::registry::{Instance, Subscription};
-use folkmoot_client::{Client, Delete, ErrorKind, Put, Txn};
+use folkmoot_client::unstable::{Pages, is_over_limit, limit_reads};
+use folkmoot_client::{Client, Delete, ErrorKind, Keys, Put, Txn};
 use folkmoot_harness::Kind;
 use serde_json::json;
 
@@ -108,5 +109,22 @@ on_each! {
         client.delete(Delete::prefix("big/x")).await.unwrap();
         let fresh = eventually("a fresh view", async || view.snapshot().ok().filter(|now| !now.stale)).await;
         assert_eq!(fresh.kvs.len(), 1);
+    }
+
+    async fn pages_of_keys_share_the_limit_of_their_caller(server) {
+        let client = server.client().await;
+        fill(&client, &"k".repeat(1000), 10, "").await;
+        let count = async || {
+            let mut pages = Pages::of_keys(&client, Keys::prefix("k"), 0, 2);
+            let mut count = 0;
+            while let Some(page) = pages.next().await? {
+                count += page.kvs.len();
+            }
+            folkmoot_client::Result::Ok(count)
+        };
+
+        assert_eq!(limit_reads(20_000, count()).await.unwrap(), 10);
+        // Each page fits, but not all five.
+        assert!(is_over_limit(&limit_reads(5000, count()).await.unwrap_err()));
     }
 }
