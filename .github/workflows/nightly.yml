@@ -37,7 +37,7 @@ jobs:
         include: ${{ fromJSON(needs.plan.outputs.jobs) }}
     runs-on: ubuntu-24.04
     # The first build, and the longest time limit.
-    timeout-minutes: 240
+    timeout-minutes: 330
     env:
       SUITE: ${{ matrix.suites }}
       # A failed test keeps its evidence here. The name is short because the folder also holds sockets.
