@@ -149,7 +149,7 @@ def report(suites: list[Suite], progress: Progress) -> bool:
 
 
 def on_shipped_binary(suite: Suite) -> Suite:
-    """Returns the suite with the server of `make dist`, which has another compiler, RocksDB and speed."""
+    """Makes a suite test the binary of `make dist`, whose RocksDB and timing differ from a development build's."""
     return dataclasses.replace(suite, needs=[*suite.needs, "dist-binary"])
 
 
